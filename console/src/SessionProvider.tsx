@@ -45,7 +45,7 @@ export function SessionProvider({ failure, children }: { failure: unknown; child
       setToken(renewed);
     });
   }, [user]);
-  // biome-ignore lint/correctness/useExhaustiveDependencies: nobody may see what the previous user has read
+  // biome-ignore lint/correctness/useExhaustiveDependencies: the next user must not see what the previous user has read
   const cache = useMemo(() => {
     const cache: QueryClient = new QueryClient({
       // Without `always`, nothing is sent while the browser is offline, even to this host.

@@ -39,6 +39,7 @@ test("an id is found in all machines, and opened by keyboard", async ({ page, cl
   await expect(box(page)).toHaveValue("");
 });
 
+// Threat: cross-site scripting (XSS) through an instance id.
 test("ids may contain any character", async ({ page, cluster }) => {
   const ids = ["odd/a/b", "odd 50%2F?#&=+", "odd<b>ü😀\\", "../odd", "lifecycle/odd"];
   await orders(cluster, ...ids);

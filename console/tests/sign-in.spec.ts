@@ -274,6 +274,7 @@ test("doctor reports a wrong issuer", async () => {
   }
 });
 
+// Threat: a client signs in with an expired, foreign or wrongly signed ID token.
 test("wrong tokens are refused", async ({ setup }) => {
   const { key, call, watch, claims, serve } = setup;
   const status = async (token: string) => (await call("/v1/events", token)).status;

@@ -134,11 +134,11 @@ test("an operator pauses and limits a queue, and is told what forcing starts", a
   await page.getByRole("row", { name: "mailer-1" }).getByRole("link").click();
   await click(page, "Pause");
   await click(page, "Limits…");
-  await page.getByLabel("Running at once").fill("3");
+  await page.getByLabel("Concurrent tasks").fill("3");
   await page.getByLabel("Starts in total").fill("20");
   await page.getByLabel("Within seconds").fill("60");
   await click(page, "Save");
-  await expect(page.getByText("3 at once, 20 in 1 min (overridden)")).toBeVisible();
+  await expect(page.getByText("3 concurrent, 20 in 1 min (overridden)")).toBeVisible();
 
   await page.getByRole("link", { name: "Overview" }).click();
   await page

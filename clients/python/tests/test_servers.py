@@ -88,7 +88,7 @@ def test_a_django_site_uses_the_client_and_its_database(tls_server: Server, name
             port = listener.getsockname()[1]
             fd = listener.fileno()
             with running(SERVERS[name].format(fd=fd), tls_server, [fd]):
-                # Now requests fail at once if the server does not start.
+                # Now requests fail immediately if the server does not start.
                 listener.close()
                 waiting = threads.submit(meet, first, second)
                 wait_until(

@@ -34,7 +34,7 @@ def sent(monkeypatch: pytest.MonkeyPatch) -> list[bytes]:
 
 
 def gather(server: Server, calls: Callable[[AsyncClient], list[Awaitable[Any]]]) -> list[Any]:
-    """Makes calls at once, and returns their results or exceptions."""
+    """Makes calls concurrently, and returns their results or exceptions."""
 
     async def main() -> list[Any]:
         async with AsyncClient(server.endpoints, timeout=TIMEOUT) as client:

@@ -1,4 +1,4 @@
-// How fast one parent fans out to no-op tasks and gets their outcome, beside a flow of BullMQ.
+// How fast one parent fans out to no-op tasks and receives their outcome, beside a flow of BullMQ.
 // See "Children" in docs/explanation/performance.md.
 
 import { parseArgs } from "node:util";
@@ -43,7 +43,7 @@ states.Waiting.invoke = { task = "child", forEach = "${children}", input.number 
 states.Done.type = "final"
 `;
 
-/** Each system returns the milliseconds from the creation of the parent until it can go on. */
+/** Each system returns the milliseconds from the creation of the parent until it can continue. */
 async function quorate(handle) {
   const { client, stop } = await startServer({ binary: values.quorate, nodes: 1 });
   await client.apply("flow", DEFINITION);

@@ -24,7 +24,7 @@ export async function fill(queue, count, next) {
 
 /**
  * Measures each candidate once per round, and returns a list of rates for each. Every other round
- * runs backwards, so that a host that grows slower or faster favors nobody.
+ * runs backwards, so that a host that grows slower or faster favors none of them.
  */
 export async function alternate(candidates, rounds, measure) {
   const rates = candidates.map(() => []);

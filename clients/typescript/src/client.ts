@@ -65,7 +65,7 @@ import { Worker, type WorkerOptions } from "./worker/worker.js";
 const COMPLETION_RETRY_CODES = ["instance_busy", "machine_suspended"];
 const COMPLETION_PAUSE_MS = 500;
 
-/** The settings of a client. Node, Deno and Bun take the defaults from the environment. */
+/** The settings of a client. Node, Deno and Bun read the defaults from the environment. */
 export interface ClientOptions {
   /**
    * The nodes, each as `HOST[:PORT]` or a URL, in a list or separated by commas. Defaults to
@@ -81,8 +81,8 @@ export interface ClientOptions {
    */
   certs?: string | undefined;
   /**
-   * The name of the cluster. In any other, calls fail with the code `wrong_cluster`, and have no
-   * effect. Defaults to `QUORATE_EXPECT_CLUSTER`.
+   * The name of the cluster. In any other cluster, calls fail with the code `wrong_cluster`, and
+   * have no effect. Defaults to `QUORATE_EXPECT_CLUSTER`.
    */
   expectCluster?: string | undefined;
   /** How long a call keeps trying, in milliseconds. Defaults to `QUORATE_TIMEOUT`, or 30 s. */
@@ -90,9 +90,9 @@ export interface ClientOptions {
   /** The user or service behind this client's writes, for histories, in ASCII. */
   actor?: string | undefined;
   /**
-   * The most calls that may wait for a request; 65,536 by default, and never more than 64 MiB. One
-   * more fails at once with the code `overloaded`. Writes, the reads of each consistency, and open
-   * waits are counted separately.
+   * The maximum number of queued calls; 65,536 by default, and never more than 64 MiB. A call
+   * beyond that fails immediately with the code `overloaded`. Writes, the reads of each
+   * consistency, and open waits are counted separately.
    */
   maxQueuedCalls?: number | undefined;
   /** Sends all requests with this function, for example to use a proxy. */
@@ -108,7 +108,7 @@ export interface ClientOptions {
 interface Runtime {
   /** Returns the default name of a worker. In Deno, this needs a permission. */
   hostname(): string;
-  /** The most requests that each of the two long lanes of waits may keep open. */
+  /** The maximum number of requests that each of the two long lanes of waits may keep open. */
   maxLongWaitRequests: number;
   http(certs: string | undefined): Http;
 }
@@ -144,14 +144,14 @@ export interface ProposeOptions<T extends MachineTypes = MachineTypes>
 
 /** Selects instances of a machine. */
 export interface Filter<T extends MachineTypes = MachineTypes> {
-  /** The start of the id. */
+  /** The prefix of the id. */
   prefix?: string | undefined;
   state?: StateName<T> | undefined;
   /** An expression, such as `ctx.amount > $least`. Pass values in `params`, never in this text. */
   where?: string | undefined;
   /** The bound parameters of `where`, such as `{ least: 100 }`. */
   params?: Params | undefined;
-  /** The least time in the current state, such as `90s` or `1h`. */
+  /** The minimum time in the current state, such as `90s` or `1h`. */
   older_than?: string | undefined;
 }
 
@@ -222,7 +222,7 @@ export interface WatchOptions<T extends MachineTypes = MachineTypes>
 
 /** The options of `events`. */
 export interface EventsOptions<T extends MachineTypes = MachineTypes> extends FeedOptions<T> {
-  /** The most events to return: 1 to 1,000. Defaults to 100. */
+  /** The maximum number of events to return: 1 to 1,000. Defaults to 100. */
   limit?: number | undefined;
 }
 
@@ -239,7 +239,7 @@ export type BulkOptions<T extends MachineTypes = MachineTypes> = JobOptions &
   (EventWithData<T> | { to: StateName<T>; data?: JsonObject } | { delete: true });
 
 /**
- * A client for a Quorate cluster. It needs no closing, and one is enough for a program.
+ * A client for a Quorate cluster. It does not need to be closed, and one is enough for a program.
  *
  * Calls fail over between nodes until they succeed or time out. Writes have an idempotency key, so
  * they are applied at most once. Errors and rejections throw a `QuorateError`.
@@ -334,15 +334,15 @@ export class Client {
   }
 
   /**
-   * Applies definitions as one step: all of them, or none. Each is TOML or JSON text, or an object.
+   * Applies definitions atomically: all of them, or none. Each is TOML or JSON text, or an object.
    * Throws an error with the code `refused` if they would break a version in use.
    */
   async applyAll(
     definitions: readonly (string | JsonObject)[],
     options: WriteOptions & {
-      /** Applies them in spite of `breaks`. What then does not fit becomes an incident. */
+      /** Applies them despite `breaks`. Incompatible work then becomes an incident. */
       force?: boolean | undefined;
-      /** Only returns the plan. Its `breaks` are then no error. */
+      /** Only returns the plan. Its `breaks` then do not throw. */
       dry_run?: boolean | undefined;
       /** Adds each superseded definition again, as the next version of its machine. */
       rollback?: boolean | undefined;
@@ -363,9 +363,9 @@ export class Client {
   }
 
   /**
-   * Creates an instance, and waits as `wait` does, without missing a state that it passes. Returns
-   * the outcome of the wait, with that of the creation as `write`. Another call with the same `key`
-   * waits for the same instance.
+   * Creates an instance, and waits as `wait` does, without missing a state that it passes through.
+   * Returns the outcome of the wait, with that of the creation as `write`. Another call with the
+   * same `key` waits for the same instance.
    *
    * Throws as `create` does. An error of the wait has `applied: "yes"`, and `write`.
    *
@@ -386,7 +386,7 @@ export class Client {
   }
 
   /**
-   * Proposes an event. Throws `RejectedError` if the instance cannot take it.
+   * Proposes an event. Throws `RejectedError` if the instance does not accept it.
    *
    * @example
    * await client.propose("order", "42", "pay", { data: { amount: 30 }, expect: { revision: 1 } });
@@ -585,12 +585,12 @@ export class Client {
     return (await this.#reads().getMany(machine, ids, options)) as (Instance<T> | undefined)[];
   }
 
-  /** Yields the matching instances, and fetches pages as needed. The list is not a snapshot. */
+  /** Yields the matching instances, with automatic pagination. The list is not a snapshot. */
   list<T extends MachineTypes = MachineTypes>(
     machine: MachineRef<T>,
     options: NoInfer<ListOptions<T>> & { context: true },
   ): AsyncGenerator<InstanceSummary<T> & { context: T["context"] }, void>;
-  /** Yields the matching instances, and fetches pages as needed. The list is not a snapshot. */
+  /** Yields the matching instances, with automatic pagination. The list is not a snapshot. */
   list<T extends MachineTypes = MachineTypes>(
     machine: MachineRef<T>,
     options?: NoInfer<ListOptions<T>>,
@@ -631,7 +631,8 @@ export class Client {
    * Appends items to a stream, all or none, without a transition: 1 to 1,000 items, of at most
    * 256 KiB of JSON each, and 512 KiB together. A handler calls `task.append` instead.
    *
-   * Throws `RejectedError` if an item does not fit the stream, or the instance is in a final state.
+   * Throws `RejectedError` if an item does not match the stream's schema, or the instance is in a
+   * final state.
    */
   async append<T extends MachineTypes = MachineTypes, S extends StreamName<T> = StreamName<T>>(
     machine: MachineRef<T>,
@@ -639,7 +640,7 @@ export class Client {
     stream: S,
     items: NoInfer<readonly StreamsOf<T>[S]["input"][]>,
     options: WriteOptions & {
-      /** For a worker of your own: the lease of the attempt that the items belong to. */
+      /** For a custom worker: the lease of the attempt that the items belong to. */
       lease?: string | undefined;
     } = {},
   ): Promise<Appended> {
@@ -650,8 +651,8 @@ export class Client {
   }
 
   /**
-   * Yields the records of a stream, and moves to another node when its own fails. With `follow`, it
-   * goes on until the stream ends, and the reader's `end` then says why it has.
+   * Yields the records of a stream, and fails over to another node if necessary. With `follow`, it
+   * continues until the stream ends, and the reader's `end` then gives the reason.
    *
    * @example
    * for await (const record of client.readStream("chat", "42", "tokens", { follow: true })) {
@@ -701,7 +702,7 @@ export class Client {
     for await (const page of this.#api.pages<Schemas["ChildList"]>(url, options)) yield* page.items;
   }
 
-  /** Lets a child run on without its parent, which takes it as failed. Needs an operator. */
+  /** Detaches a child, which keeps running. Its parent treats it as failed. Needs an operator. */
   async abandon(machine: MachineRef, id: string, options: WriteOptions = {}) {
     return this.#api.send<Schemas["Abandonment"]>(
       { method: "POST", path: path`/v1/machines/${machine}/instances/${id}/abandon` },
@@ -729,8 +730,8 @@ export class Client {
   /**
    * Waits until an instance is in one of some states, and returns its context at that moment, with
    * the `output` or the `error` of a final state. The wait ends early, with the outcome `incident`,
-   * if the instance or a descendant has an incident. It goes on across node failures, and throws if
-   * no node has served it for the timeout.
+   * if the instance or a descendant has an incident. It continues across node failures, and throws
+   * if no node has served it for the timeout.
    */
   async wait<T extends MachineTypes = MachineTypes>(
     machine: MachineRef<T>,
@@ -819,7 +820,7 @@ export class Client {
     for await (const page of this.#listPages(machine, { ...options, context: true })) {
       from ??= page.position ?? "oldest";
       for (const row of page.instances as (InstanceSummary<T> & { context: T["context"] })[]) {
-        // An instance that has moved to a later page keeps only its later place.
+        // An instance that has moved to a later page keeps only its later position.
         rows.delete(row.id);
         rows.set(row.id, row);
       }

@@ -85,7 +85,7 @@ export class CompactedError extends QuorateError {
   override name = "CompactedError";
 }
 
-/** A definition is invalid. The message shows each error in its place. */
+/** A definition is invalid. The message shows each error with its source location. */
 export class InvalidDefinitionError extends QuorateError {
   override name = "InvalidDefinitionError";
   readonly errors: Schemas["DefinitionError"][];
@@ -151,7 +151,7 @@ export function needsBackoff({ code }: { code: string }): boolean {
   return code === "overloaded" || code === "instance_busy";
 }
 
-/** Whether a line of a batch has an error that another attempt may not have. */
+/** Whether a line of a batch has a transient error. */
 export function isTransientResult(result: LineResult | undefined): result is LineError {
   return result !== undefined && !result.outcome && isTransient(result);
 }

@@ -294,9 +294,9 @@ export interface paths {
         get?: never;
         put?: never;
         /**
-         * Confirm the time after a leap of the clocks
+         * Confirm the time after a clock jump
          * @description Log time then follows the clocks again, and all timers up to the new time fire. If the clocks
-         *     have not leapt, nothing changes.
+         *     have not jumped, nothing changes.
          *
          *     Fails with `refused` if the clocks of the cluster show another time.
          */
@@ -666,8 +666,8 @@ export interface paths {
         get: operations["get_machine"];
         /**
          * Define a machine
-         * @description Applies a deployment that has one definition and no options, so that a file can be sent as it is.
-         *     An invalid definition gets 422 with a list of `errors`.
+         * @description Applies a deployment that has one definition and no options, so that a file can be sent as it
+         *     is. An invalid definition fails with 422 with a list of `errors`.
          */
         put: operations["define_machine"];
         post?: never;
@@ -816,7 +816,7 @@ export interface paths {
         put?: never;
         /**
          * Abandon a child
-         * @description The child runs on, and its parent takes it as failed with the code `abandoned`.
+         * @description The child keeps running, and its parent treats it as failed with the code `abandoned`.
          */
         post: operations["abandon"];
         delete?: never;
@@ -1042,8 +1042,8 @@ export interface paths {
         put?: never;
         /**
          * Suspend a machine
-         * @description Until it is resumed, its timers, tasks, messages and children wait, and it rejects proposals. Use
-         *     it to stop a machine that has run away. Reads still work.
+         * @description Until it is resumed, its timers, tasks, messages and children wait, and it rejects proposals.
+         *     Use it to stop a runaway machine. Reads still work.
          *
          *     Fails with `machine_not_found` if there is no such machine.
          */
@@ -1141,8 +1141,9 @@ export interface paths {
         put?: never;
         /**
          * Lease tasks, and report the outcomes of earlier ones
-         * @description A poll with reports never waits. Any poll may return early without a task: poll again, with a new
-         *     idempotency key. A retry with the same key gets the same tasks, as long as their leases hold.
+         * @description A poll with reports never waits. Any poll may return early without a task: poll again, with a
+         *     new idempotency key. A retry with the same key returns the same tasks, as long as their leases
+         *     are valid.
          */
         post: operations["poll_tasks"];
         delete?: never;
@@ -1217,10 +1218,9 @@ export interface paths {
         get?: never;
         put?: never;
         /**
-         * Run tasks now that wait for a retry
-         * @description This ends their delays, and lets suspects run together again. They keep their inputs and their
-         *     counts of attempts. To run a failed
-         *     task, retry its incident.
+         * Immediately retry tasks that are in backoff
+         * @description This ends their backoff, and lets suspects run concurrently again. They keep their inputs and
+         *     their counts of attempts. To run a failed task, retry its incident.
          *
          *     Fails with `machine_not_found` or `task_not_found` if a name is unknown.
          */
@@ -1240,7 +1240,7 @@ export interface paths {
         };
         get?: never;
         put?: never;
-        /** Run all tasks now that wait for a retry */
+        /** Immediately retry all tasks that are in backoff */
         post: operations["retry_all_tasks"];
         delete?: never;
         options?: never;
@@ -1442,8 +1442,8 @@ export interface paths {
         get?: never;
         put?: never;
         /**
-         * Exchange an authorization code for a person's tokens
-         * @description The node passes the code on to the identity provider, with the client secret if it has one.
+         * Exchange an authorization code for a user's tokens
+         * @description The node forwards the code to the identity provider, with the client secret if it has one.
          *
          *     Fails with `unauthenticated` if the provider refuses, with `not_ready` if the node cannot reach
          *     it, and with `refused` if the node has no `oidc.issuer`.
@@ -1465,8 +1465,8 @@ export interface paths {
         get?: never;
         put?: never;
         /**
-         * Renew a person's tokens
-         * @description The node passes the request on to the identity provider, with the client secret if it has one.
+         * Renew a user's tokens
+         * @description The node forwards the request to the identity provider, with the client secret if it has one.
          *
          *     Fails with `unauthenticated` if the provider refuses, with `not_ready` if the node cannot reach
          *     it, and with `refused` if the node has no `oidc.issuer`.
@@ -1509,7 +1509,7 @@ export interface paths {
         get?: never;
         put?: never;
         /**
-         * Start to remove deleted and purged data from the files of all nodes
+         * Start removing deleted and purged data from the files of all nodes
          * @description In `GET /v1/cluster`, `storage.compacting` is true at first. After that, a node is done when its
          *     `storage.compacted_index` has reached the cluster's `storage.compaction_index`.
          */
@@ -1530,7 +1530,7 @@ export interface paths {
         get?: never;
         put?: never;
         /**
-         * Start to verify the files of all nodes
+         * Start verifying the files of all nodes
          * @description Each node reads its whole state at one log index, and repairs any damage from its peers. It is
          *     done when `storage.verification.index` in its entry of `GET /v1/cluster` has reached `index`.
          */
@@ -1810,7 +1810,10 @@ export interface components {
         };
         /** @description The response to `GET /v1/access`: what the caller may do. */
         Access: {
-            /** @description For a person, whose `name` is `ISSUER#SUBJECT`: a readable name, such as an email address. */
+            /**
+             * @description For an OIDC user, whose `name` is `ISSUER#SUBJECT`: a readable name, such as an email
+             *     address.
+             */
             display_name?: string | null;
             /**
              * Format: int64
@@ -1818,8 +1821,8 @@ export interface components {
              */
             expires_ms?: number | null;
             /**
-             * @description Present if a person may lack roles because their token names no groups. Says why, and what
-             *     to do about it.
+             * @description Present if a user may lack roles because their token has no groups. Gives the cause and the
+             *     fix.
              */
             groups_warning?: string | null;
             /**
@@ -1869,7 +1872,7 @@ export interface components {
              * @description The time to reach, in milliseconds since the Unix epoch.
              */
             to_ms: number;
-            /** @description Whether the clock stands still while a task is running or could start. The default is true. */
+            /** @description Whether the clock stops while a task is running or could start. The default is true. */
             wait_for_tasks?: boolean | null;
         };
         /** @description Appends items to a stream, all or none. */
@@ -1915,7 +1918,7 @@ export interface components {
             definitions: string[];
             /** @description Only returns the plan. */
             dry_run?: boolean;
-            /** @description Applies them in spite of `breaks`. What then does not fit becomes an incident. */
+            /** @description Applies them despite `breaks`. Incompatible work then becomes an incident. */
             force?: boolean;
             /** @description Adds each superseded definition again, as the next version of its machine. */
             rollback?: boolean;
@@ -1993,7 +1996,10 @@ export interface components {
             checked_at_ms?: number | null;
             /** @description Why the last check, upload or expiry has failed. */
             error?: string | null;
-            /** @description Whether entries are missing from the archive, and no new base has been uploaded since. */
+            /**
+             * @description Whether entries are missing from the archive, and no new base backup has been uploaded
+             *     since.
+             */
             has_gap?: boolean;
             /** @description The voters that have no `backup.url`. The backup stops while one of them is the leader. */
             nodes_without_url?: components["schemas"]["NodeId"][];
@@ -2006,7 +2012,7 @@ export interface components {
             /**
              * Format: int64
              * @description The newest moment whose state can be restored, in milliseconds since the Unix epoch. Absent
-             *     until the first base is complete, and if the archive has vanished or is forked.
+             *     until the first base backup is complete, and if the archive has vanished or is forked.
              */
             restorable_until_ms?: number | null;
             /**
@@ -2016,12 +2022,12 @@ export interface components {
             unread_bytes?: number;
             /**
              * Format: int64
-             * @description How many bytes of a new base remain to be uploaded.
+             * @description How many bytes of a new base backup remain to be uploaded.
              */
             unsent_bytes?: number;
         };
         /**
-         * @description The last line of a batch response. A response without it was cut, and the lines without a
+         * @description The last line of a batch response. A response without it was truncated, and the lines without a
          *     response may have been applied.
          */
         BatchEnd: {
@@ -2049,7 +2055,7 @@ export interface components {
             length: number;
             /**
              * Format: int64
-             * @description The number of the request line, from 1. Blank lines are counted, but get no response.
+             * @description The number of the request line, from 1. Blank lines are counted, but have no response.
              */
             line: number;
             /**
@@ -2081,7 +2087,7 @@ export interface components {
             index: number;
             /**
              * Format: int64
-             * @description The number of the request line, from 1. Blank lines are counted, but get no response.
+             * @description The number of the request line, from 1. Blank lines are counted, but have no response.
              */
             line: number;
             /** @enum {string} */
@@ -2118,7 +2124,7 @@ export interface components {
             index: number;
             /**
              * Format: int64
-             * @description The number of the request line, from 1. Blank lines are counted, but get no response.
+             * @description The number of the request line, from 1. Blank lines are counted, but have no response.
              */
             line: number;
             /** @description The machine name. */
@@ -2157,7 +2163,7 @@ export interface components {
             index: number;
             /**
              * Format: int64
-             * @description The number of the request line, from 1. Blank lines are counted, but get no response.
+             * @description The number of the request line, from 1. Blank lines are counted, but have no response.
              */
             line: number;
             /** @enum {string} */
@@ -2169,7 +2175,7 @@ export interface components {
             revision: number;
             /**
              * Format: int64
-             * @description Numbers the deferred events of the instance, from 0. A wait takes it as `deferred`.
+             * @description Numbers the deferred events of the instance, from 0. Pass it to a wait as `deferred`.
              */
             sequence: number;
             /** @description The instance's state, unchanged. */
@@ -2186,7 +2192,7 @@ export interface components {
             version: number;
         };
         /**
-         * @description The last line of a batch response. A response without it was cut, and the lines without a
+         * @description The last line of a batch response. A response without it was truncated, and the lines without a
          *     response may have been applied.
          */
         BatchResponseLine_end: {
@@ -2220,7 +2226,7 @@ export interface components {
             hint_code?: components["schemas"]["HintCode"] | null;
             /**
              * Format: int64
-             * @description The number of the request line, from 1. Blank lines are counted, but get no response.
+             * @description The number of the request line, from 1. Blank lines are counted, but have no response.
              */
             line: number;
             location?: components["schemas"]["Location"] | null;
@@ -2239,7 +2245,7 @@ export interface components {
             index: number;
             /**
              * Format: int64
-             * @description The number of the request line, from 1. Blank lines are counted, but get no response.
+             * @description The number of the request line, from 1. Blank lines are counted, but have no response.
              */
             line: number;
             /** @enum {string} */
@@ -2281,7 +2287,7 @@ export interface components {
             index?: number | null;
             /**
              * Format: int64
-             * @description The number of the request line, from 1. Blank lines are counted, but get no response.
+             * @description The number of the request line, from 1. Blank lines are counted, but have no response.
              */
             line: number;
             /** @enum {string} */
@@ -2322,7 +2328,7 @@ export interface components {
              *     work are rejected.
              */
             delete?: boolean;
-            /** @description Only finds out what would happen. This is a read, and starts no job. */
+            /** @description Only reports what would happen. This is a read, and starts no job. */
             dry_run?: boolean;
             /** @description The event to propose. */
             event?: string | null;
@@ -2344,10 +2350,7 @@ export interface components {
              *     the next compaction. Requires the operator role.
              */
             purge?: boolean;
-            /**
-             * @description With `force` or `delete`: proceeds even if effects in the undo log may then be neither kept nor
-             *     undone.
-             */
+            /** @description With `force` or `delete`: proceeds even if this skips the compensation in the undo log. */
             skip_undo?: boolean;
             /** @description Only instances in this state or its descendants. */
             state?: string | null;
@@ -2392,8 +2395,8 @@ export interface components {
             id: string;
         };
         /**
-         * @description An operation on many instances, incidents or tasks of one machine, which the cluster runs by
-         *     itself. The result of a dry run has the same form.
+         * @description An operation on many instances, incidents or tasks of one machine, which the cluster runs in the
+         *     background. The result of a dry run has the same form.
          */
         BulkJob: {
             /** @description Its action in words, such as `propose redrive`. */
@@ -2661,7 +2664,7 @@ export interface components {
             /**
              * Format: int64
              * @description How far log time is ahead of the wall clocks of a quorum, in milliseconds. Negative if the
-             *     clocks have leapt ahead and log time has not followed. Absent if the two agree, or if the
+             *     clocks have jumped ahead and log time has not followed. Absent if the two agree, or if the
              *     leader did not respond.
              */
             log_time_offset_ms?: number | null;
@@ -2673,7 +2676,7 @@ export interface components {
             replay?: components["schemas"]["ReplayProgress"] | null;
             /**
              * @description Why the reporting node cannot fetch the keys of its OpenID provider, and what that means for
-             *     people; absent if it can, or has no provider.
+             *     users; absent if it can, or has no provider.
              */
             sign_in_failure?: string | null;
             storage?: components["schemas"]["StorageUsage"] | null;
@@ -2739,7 +2742,7 @@ export interface components {
             /** @description What the handler returned, as in a report. */
             output?: unknown;
         };
-        /** @description How many tasks may run at once. A cancelled task counts until its worker has stopped. */
+        /** @description How many tasks may run concurrently. A cancelled task counts until its worker has stopped. */
         ConcurrencyLimit: {
             /**
              * Format: int32
@@ -2869,7 +2872,7 @@ export interface components {
             revision: number;
             /**
              * Format: int64
-             * @description Numbers the deferred events of the instance, from 0. A wait takes it as `deferred`.
+             * @description Numbers the deferred events of the instance, from 0. Pass it to a wait as `deferred`.
              */
             sequence: number;
             /** @description The instance's state, unchanged. */
@@ -2885,9 +2888,9 @@ export interface components {
              */
             version: number;
         };
-        /** @description An event that an instance keeps until it comes to a state that handles it. */
+        /** @description An event that an instance keeps until it reaches a state that handles it. */
         DeferredEvent: {
-            /** @description Who has proposed it, if that is known. */
+            /** @description The caller that proposed it, if known. */
             actor?: string | null;
             /** @description The name of the event. */
             event: string;
@@ -3155,7 +3158,7 @@ export interface components {
         Deployment: {
             /** @description False after a dry run. */
             applied: boolean;
-            /** @description What will fail; at most 100. Without `force`, a deployment that has any is refused. */
+            /** @description The breaking changes; at most 100. Without `force`, a deployment that has any is refused. */
             breaks: components["schemas"]["DeploymentFinding"][];
             /**
              * Format: int64
@@ -3164,7 +3167,7 @@ export interface components {
             index?: number | null;
             /** @description One entry for each definition, in the order of the request. */
             machines: components["schemas"]["DeployedMachine"][];
-            /** @description What is worth knowing, such as a field that old receivers will not get; at most 100. */
+            /** @description Informational notes, such as a field that old receivers will not receive; at most 100. */
             notes: components["schemas"]["DeploymentFinding"][];
             /**
              * Format: int64
@@ -3175,13 +3178,13 @@ export interface components {
             warnings: components["schemas"]["DeploymentFinding"][];
         };
         /**
-         * @description Something that a deployment means for two versions. If the caller may not read one of their
-         *     machines, it has only a general `message` and `hint`.
+         * @description A compatibility finding about two versions in a deployment. If the caller may not read one of
+         *     their machines, it has only a general `message` and `hint`.
          */
         DeploymentFinding: {
             /** @description The field, as in `lines[].sku`, if the finding is about one. */
             field?: string | null;
-            /** @description The way forward. */
+            /** @description How to fix it. */
             hint: string;
             /**
              * Format: int64
@@ -3237,7 +3240,7 @@ export interface components {
              * @description The 90th percentile of the durations, like `median_ms`.
              */
             p90_ms?: number | null;
-            /** @description The path of the leaf in which the instance came to rest. */
+            /** @description The path of the leaf that the transition ended in. */
             to: string;
             /**
              * @description `count` by trigger: an event or the wildcard that matched it, `(create)`, `(force)`,
@@ -3266,8 +3269,8 @@ export interface components {
         /** @description The response to `GET /v1/cluster/elections`. */
         ElectionList: {
             /**
-             * @description Up to 100 elections, newest first. The nodes keep them in memory and tell each other, so
-             *     they are lost only if all nodes stop.
+             * @description Up to 100 elections, newest first. The nodes keep them in memory and share them with each
+             *     other, so they are lost only if all nodes stop.
              */
             elections: components["schemas"]["Election"][];
         };
@@ -3353,7 +3356,7 @@ export interface components {
              *     event has no context or data. Absent otherwise.
              */
             departed?: boolean;
-            /** @description In a rejection by a guard that has an `error`, the code of that; otherwise absent. */
+            /** @description In a rejection by a guard that has an `error`, that error's code; otherwise absent. */
             error_code?: string | null;
             /**
              * @description The name of the event. If the proposal named a target state, the event that was chosen
@@ -3377,7 +3380,7 @@ export interface components {
              * @enum {string}
              */
             outcome: "committed";
-            /** @description The position of the event. A reader that sends it as `from` gets the events after it. */
+            /** @description The position of the event. A reader that sends it as `from` receives the events after it. */
             position: components["schemas"]["Position"];
             /** @description The request id, if the request had one. */
             request_id?: string | null;
@@ -3446,7 +3449,7 @@ export interface components {
              *     event has no context or data. Absent otherwise.
              */
             departed?: boolean;
-            /** @description In a rejection by a guard that has an `error`, the code of that; otherwise absent. */
+            /** @description In a rejection by a guard that has an `error`, that error's code; otherwise absent. */
             error_code?: string | null;
             /** @description The instance id. Absent if the event is about the machine itself. */
             id?: string | null;
@@ -3462,7 +3465,7 @@ export interface components {
              * @enum {string}
              */
             outcome: "created";
-            /** @description The position of the event. A reader that sends it as `from` gets the events after it. */
+            /** @description The position of the event. A reader that sends it as `from` receives the events after it. */
             position: components["schemas"]["Position"];
             /** @description The request id, if the request had one. */
             request_id?: string | null;
@@ -3531,7 +3534,7 @@ export interface components {
              *     event has no context or data. Absent otherwise.
              */
             departed?: boolean;
-            /** @description In a rejection by a guard that has an `error`, the code of that; otherwise absent. */
+            /** @description In a rejection by a guard that has an `error`, that error's code; otherwise absent. */
             error_code?: string | null;
             /** @description The instance id. Absent if the event is about the machine itself. */
             id?: string | null;
@@ -3547,7 +3550,7 @@ export interface components {
              * @enum {string}
              */
             outcome: "defined";
-            /** @description The position of the event. A reader that sends it as `from` gets the events after it. */
+            /** @description The position of the event. A reader that sends it as `from` receives the events after it. */
             position: components["schemas"]["Position"];
             /** @description The request id, if the request had one. */
             request_id?: string | null;
@@ -3614,7 +3617,7 @@ export interface components {
              *     event has no context or data. Absent otherwise.
              */
             departed?: boolean;
-            /** @description In a rejection by a guard that has an `error`, the code of that; otherwise absent. */
+            /** @description In a rejection by a guard that has an `error`, that error's code; otherwise absent. */
             error_code?: string | null;
             /** @description The instance's state before the deletion. */
             from?: string;
@@ -3632,7 +3635,7 @@ export interface components {
              * @enum {string}
              */
             outcome: "deleted";
-            /** @description The position of the event. A reader that sends it as `from` gets the events after it. */
+            /** @description The position of the event. A reader that sends it as `from` receives the events after it. */
             position: components["schemas"]["Position"];
             /**
              * @description Whether the instance was purged. Its earlier events have then left the feed, and a
@@ -3704,7 +3707,7 @@ export interface components {
              *     event has no context or data. Absent otherwise.
              */
             departed?: boolean;
-            /** @description In a rejection by a guard that has an `error`, the code of that; otherwise absent. */
+            /** @description In a rejection by a guard that has an `error`, that error's code; otherwise absent. */
             error_code?: string | null;
             /** @description The state before the transition. */
             from: string;
@@ -3722,7 +3725,7 @@ export interface components {
              * @enum {string}
              */
             outcome: "forced";
-            /** @description The position of the event. A reader that sends it as `from` gets the events after it. */
+            /** @description The position of the event. A reader that sends it as `from` receives the events after it. */
             position: components["schemas"]["Position"];
             /** @description The request id, if the request had one. */
             request_id?: string | null;
@@ -3795,7 +3798,7 @@ export interface components {
              *     event has no context or data. Absent otherwise.
              */
             departed?: boolean;
-            /** @description In a rejection by a guard that has an `error`, the code of that; otherwise absent. */
+            /** @description In a rejection by a guard that has an `error`, that error's code; otherwise absent. */
             error_code?: string | null;
             /** @description The instance id. Absent if the event is about the machine itself. */
             id?: string | null;
@@ -3818,7 +3821,7 @@ export interface components {
              * @enum {string}
              */
             outcome: "incident";
-            /** @description The position of the event. A reader that sends it as `from` gets the events after it. */
+            /** @description The position of the event. A reader that sends it as `from` receives the events after it. */
             position: components["schemas"]["Position"];
             /** @description The request id, if the request had one. */
             request_id?: string | null;
@@ -3887,7 +3890,7 @@ export interface components {
              *     event has no context or data. Absent otherwise.
              */
             departed?: boolean;
-            /** @description In a rejection by a guard that has an `error`, the code of that; otherwise absent. */
+            /** @description In a rejection by a guard that has an `error`, that error's code; otherwise absent. */
             error_code?: string | null;
             /** @description The instance id. Absent if the event is about the machine itself. */
             id?: string | null;
@@ -3903,7 +3906,7 @@ export interface components {
              * @enum {string}
              */
             outcome: "migrated";
-            /** @description The position of the event. A reader that sends it as `from` gets the events after it. */
+            /** @description The position of the event. A reader that sends it as `from` receives the events after it. */
             position: components["schemas"]["Position"];
             /** @description The request id, if the request had one. */
             request_id?: string | null;
@@ -3974,7 +3977,7 @@ export interface components {
              *     event has no context or data. Absent otherwise.
              */
             departed?: boolean;
-            /** @description In a rejection by a guard that has an `error`, the code of that; otherwise absent. */
+            /** @description In a rejection by a guard that has an `error`, that error's code; otherwise absent. */
             error_code?: string | null;
             /** @description The proposed event. For a timer, `(timeout)` or `(after NAME)`. */
             event?: string | null;
@@ -3992,7 +3995,7 @@ export interface components {
              * @enum {string}
              */
             outcome: "rejected";
-            /** @description The position of the event. A reader that sends it as `from` gets the events after it. */
+            /** @description The position of the event. A reader that sends it as `from` receives the events after it. */
             position: components["schemas"]["Position"];
             /** @description The request id, if the request had one. */
             request_id?: string | null;
@@ -4063,7 +4066,7 @@ export interface components {
              *     event has no context or data. Absent otherwise.
              */
             departed?: boolean;
-            /** @description In a rejection by a guard that has an `error`, the code of that; otherwise absent. */
+            /** @description In a rejection by a guard that has an `error`, that error's code; otherwise absent. */
             error_code?: string | null;
             /** @description The state before the transition. */
             from: string;
@@ -4081,7 +4084,7 @@ export interface components {
              * @enum {string}
              */
             outcome: "timed_out";
-            /** @description The position of the event. A reader that sends it as `from` gets the events after it. */
+            /** @description The position of the event. A reader that sends it as `from` receives the events after it. */
             position: components["schemas"]["Position"];
             /** @description The request id, if the request had one. */
             request_id?: string | null;
@@ -4458,8 +4461,8 @@ export interface components {
             next?: number | null;
             /**
              * Format: int64
-             * @description The oldest revision that is still kept. A request with an older revision in `?from=` gets
-             *     the error `compacted`.
+             * @description The oldest revision that is still kept. A request with an older revision in `?from=` fails
+             *     with `compacted`.
              */
             oldest_revision: number;
             /**
@@ -4505,7 +4508,7 @@ export interface components {
              * @description If the event was deferred, the `sequence` in the outcome of its proposal.
              */
             deferred_sequence?: number | null;
-            /** @description In a rejection by a guard that has an `error`, the code of that; otherwise absent. */
+            /** @description In a rejection by a guard that has an `error`, that error's code; otherwise absent. */
             error_code?: string | null;
             /**
              * @description The name of the event. If the proposal named a target state, the event that was chosen
@@ -4587,7 +4590,7 @@ export interface components {
              * @description If the event was deferred, the `sequence` in the outcome of its proposal.
              */
             deferred_sequence?: number | null;
-            /** @description In a rejection by a guard that has an `error`, the code of that; otherwise absent. */
+            /** @description In a rejection by a guard that has an `error`, that error's code; otherwise absent. */
             error_code?: string | null;
             /**
              * Format: int64
@@ -4661,7 +4664,7 @@ export interface components {
              * @description If the event was deferred, the `sequence` in the outcome of its proposal.
              */
             deferred_sequence?: number | null;
-            /** @description In a rejection by a guard that has an `error`, the code of that; otherwise absent. */
+            /** @description In a rejection by a guard that has an `error`, that error's code; otherwise absent. */
             error_code?: string | null;
             /**
              * Format: int64
@@ -4733,7 +4736,7 @@ export interface components {
              * @description If the event was deferred, the `sequence` in the outcome of its proposal.
              */
             deferred_sequence?: number | null;
-            /** @description In a rejection by a guard that has an `error`, the code of that; otherwise absent. */
+            /** @description In a rejection by a guard that has an `error`, that error's code; otherwise absent. */
             error_code?: string | null;
             /** @description The instance's state before the deletion. */
             from?: string;
@@ -4812,7 +4815,7 @@ export interface components {
              * @description If the event was deferred, the `sequence` in the outcome of its proposal.
              */
             deferred_sequence?: number | null;
-            /** @description In a rejection by a guard that has an `error`, the code of that; otherwise absent. */
+            /** @description In a rejection by a guard that has an `error`, that error's code; otherwise absent. */
             error_code?: string | null;
             /** @description The state before the transition. */
             from: string;
@@ -4892,7 +4895,7 @@ export interface components {
              * @description If the event was deferred, the `sequence` in the outcome of its proposal.
              */
             deferred_sequence?: number | null;
-            /** @description In a rejection by a guard that has an `error`, the code of that; otherwise absent. */
+            /** @description In a rejection by a guard that has an `error`, that error's code; otherwise absent. */
             error_code?: string | null;
             /**
              * Format: int64
@@ -4973,7 +4976,7 @@ export interface components {
              * @description If the event was deferred, the `sequence` in the outcome of its proposal.
              */
             deferred_sequence?: number | null;
-            /** @description In a rejection by a guard that has an `error`, the code of that; otherwise absent. */
+            /** @description In a rejection by a guard that has an `error`, that error's code; otherwise absent. */
             error_code?: string | null;
             /**
              * Format: int64
@@ -5049,7 +5052,7 @@ export interface components {
              * @description If the event was deferred, the `sequence` in the outcome of its proposal.
              */
             deferred_sequence?: number | null;
-            /** @description In a rejection by a guard that has an `error`, the code of that; otherwise absent. */
+            /** @description In a rejection by a guard that has an `error`, that error's code; otherwise absent. */
             error_code?: string | null;
             /** @description The proposed event. For a timer, `(timeout)` or `(after NAME)`. */
             event?: string | null;
@@ -5127,7 +5130,7 @@ export interface components {
              * @description If the event was deferred, the `sequence` in the outcome of its proposal.
              */
             deferred_sequence?: number | null;
-            /** @description In a rejection by a guard that has an `error`, the code of that; otherwise absent. */
+            /** @description In a rejection by a guard that has an `error`, that error's code; otherwise absent. */
             error_code?: string | null;
             /** @description The state before the transition. */
             from: string;
@@ -5540,7 +5543,7 @@ export interface components {
             spawned?: boolean;
             /** @description The state that has invoked it; empty at the top level. */
             state: string;
-            /** @description Where it is in its life. */
+            /** @description Its lifecycle status. */
             status: components["schemas"]["InvocationStatus"];
             /** @description The name of the tasks; absent if the items are children. */
             task?: string | null;
@@ -5576,18 +5579,18 @@ export interface components {
             output?: {
                 [key: string]: unknown;
             } | null;
-            /** @description What has become of it. */
+            /** @description Its status. */
             status: components["schemas"]["ItemStatus"];
             /** @description The name of the task; absent for a child. */
             task?: string | null;
         };
         /**
-         * @description Where an invocation is in its life.
+         * @description The lifecycle status of an invocation.
          * @enum {string}
          */
         InvocationStatus: "running" | "undoing" | "stopping" | "ended";
         /**
-         * @description What has become of an item of an invocation.
+         * @description The status of an item of an invocation.
          * @enum {string}
          */
         ItemStatus: "running" | "cancelling" | "completed" | "failed" | "not_started" | "unknown" | "cancelled" | "incident";
@@ -5673,7 +5676,7 @@ export interface components {
             length: number;
             /**
              * Format: int64
-             * @description The number of the request line, from 1. Blank lines are counted, but get no response.
+             * @description The number of the request line, from 1. Blank lines are counted, but have no response.
              */
             line: number;
             /**
@@ -5705,7 +5708,7 @@ export interface components {
             index: number;
             /**
              * Format: int64
-             * @description The number of the request line, from 1. Blank lines are counted, but get no response.
+             * @description The number of the request line, from 1. Blank lines are counted, but have no response.
              */
             line: number;
             /** @enum {string} */
@@ -5742,7 +5745,7 @@ export interface components {
             index: number;
             /**
              * Format: int64
-             * @description The number of the request line, from 1. Blank lines are counted, but get no response.
+             * @description The number of the request line, from 1. Blank lines are counted, but have no response.
              */
             line: number;
             /** @description The machine name. */
@@ -5781,7 +5784,7 @@ export interface components {
             index: number;
             /**
              * Format: int64
-             * @description The number of the request line, from 1. Blank lines are counted, but get no response.
+             * @description The number of the request line, from 1. Blank lines are counted, but have no response.
              */
             line: number;
             /** @enum {string} */
@@ -5793,7 +5796,7 @@ export interface components {
             revision: number;
             /**
              * Format: int64
-             * @description Numbers the deferred events of the instance, from 0. A wait takes it as `deferred`.
+             * @description Numbers the deferred events of the instance, from 0. Pass it to a wait as `deferred`.
              */
             sequence: number;
             /** @description The instance's state, unchanged. */
@@ -5830,7 +5833,7 @@ export interface components {
             hint_code?: components["schemas"]["HintCode"] | null;
             /**
              * Format: int64
-             * @description The number of the request line, from 1. Blank lines are counted, but get no response.
+             * @description The number of the request line, from 1. Blank lines are counted, but have no response.
              */
             line: number;
             location?: components["schemas"]["Location"] | null;
@@ -5849,7 +5852,7 @@ export interface components {
             index: number;
             /**
              * Format: int64
-             * @description The number of the request line, from 1. Blank lines are counted, but get no response.
+             * @description The number of the request line, from 1. Blank lines are counted, but have no response.
              */
             line: number;
             /** @enum {string} */
@@ -5891,7 +5894,7 @@ export interface components {
             index?: number | null;
             /**
              * Format: int64
-             * @description The number of the request line, from 1. Blank lines are counted, but get no response.
+             * @description The number of the request line, from 1. Blank lines are counted, but have no response.
              */
             line: number;
             /** @enum {string} */
@@ -6029,7 +6032,7 @@ export interface components {
             revision: number;
             /**
              * Format: int64
-             * @description Numbers the deferred events of the instance, from 0. A wait takes it as `deferred`.
+             * @description Numbers the deferred events of the instance, from 0. Pass it to a wait as `deferred`.
              */
             sequence: number;
             /** @description The instance's state, unchanged. */
@@ -6210,7 +6213,7 @@ export interface components {
             /** @description The task that undoes each of its items. */
             undo: string;
         };
-        /** @description Work that has waited for long. */
+        /** @description Work that has waited for a long time. */
         LongWait: {
             /** @description The id of the instance that has caused the work. */
             instance: string;
@@ -6257,7 +6260,7 @@ export interface components {
             machine: string;
             /**
              * Format: int64
-             * @description The number of its pieces of waiting work.
+             * @description The number of its waiting work items.
              */
             waiting: number;
         };
@@ -6439,7 +6442,7 @@ export interface components {
             snapshot?: number | null;
             /** @description Whether the snapshot is corrupt, so that the node needs one from a peer; absent if not. */
             snapshot_lost?: boolean;
-            /** @description The stage of the node that has work and makes no progress: `log`, `apply` or `checkpoint`. */
+            /** @description The stage of the node that is stalled: `log`, `apply` or `checkpoint`. */
             stalled?: string | null;
             storage?: components["schemas"]["NodeStorage"] | null;
             /** @description Whether the node has found damage in its store; absent if not. */
@@ -6543,7 +6546,7 @@ export interface components {
             allow_data_loss?: boolean;
             /** @description With `dry_run`, the `cursor` of the previous response. */
             cursor?: string | null;
-            /** @description Only finds out what would happen. This is a read, and starts no job. */
+            /** @description Only reports what would happen. This is a read, and starts no job. */
             dry_run?: boolean;
             /**
              * @description Whether to migrate instances even if work may be repeated, skipped or become an incident, or a
@@ -6552,8 +6555,8 @@ export interface components {
             force?: boolean;
             /**
              * Format: int64
-             * @description The most instances to migrate, at least 1. With it, only unfinished instances are selected.
-             *     Refused ones do not count.
+             * @description The maximum number of instances to migrate, at least 1. With it, only unfinished instances
+             *     are selected. Refused ones do not count.
              */
             limit?: number | null;
             /** @description The values of the parameters in `where`, by name. */
@@ -6567,7 +6570,7 @@ export interface components {
             restart?: boolean;
             /**
              * Format: int64
-             * @description Is rejected with `conflict` unless this is the latest version.
+             * @description A precondition: the request is rejected with `conflict` unless this is the latest version.
              */
             version?: number | null;
             /** @description Only instances that satisfy this expression in their old version. */
@@ -6585,7 +6588,7 @@ export interface components {
             cancelled: number;
             /**
              * Format: int64
-             * @description The open items that go on with the same ids.
+             * @description The open items that continue with the same ids.
              */
             kept: number;
             /**
@@ -6609,7 +6612,7 @@ export interface components {
             allowed_by?: components["schemas"]["MigrationOverride"] | null;
             /** @description The kind of the reason. */
             code: components["schemas"]["RejectionCode"];
-            /** @description The reason, for people. */
+            /** @description A human-readable reason. */
             detail: string;
             /** @description The instance id. */
             id: string;
@@ -6657,7 +6660,7 @@ export interface components {
             complete?: components["schemas"]["CompleteTask"] | null;
             /**
              * @description Only for creating an instance: initial values for the fields of the instance (its context).
-             *     Omitted fields get their defaults.
+             *     Omitted fields use their defaults.
              */
             context?: {
                 [key: string]: unknown;
@@ -6683,7 +6686,10 @@ export interface components {
             /** @description The name of the proposed event. */
             event?: string | null;
             expect?: components["schemas"]["Expect"] | null;
-            /** @description Batches only: for a creation without `id`, has the server choose one, as for a single creation. */
+            /**
+             * @description Batches only: for a creation without `id`, makes the server choose one, as for a single
+             *     creation.
+             */
             generate_id?: boolean;
             /** @description The instance id. Required, except with `complete` or `generate_id`. */
             id?: string;
@@ -6761,7 +6767,8 @@ export interface components {
             scrubbed_ms?: number | null;
             /**
              * Format: int64
-             * @description Present while the node needs a snapshot that does not fit: the free bytes that it takes.
+             * @description Present while the node lacks the disk space for a snapshot that it needs: the bytes
+             *     required.
              */
             snapshot_needs_bytes?: number | null;
             /**
@@ -6776,7 +6783,7 @@ export interface components {
          *     with PKCE. It then passes the code to `POST /v1/sign-in/code`.
          */
         OidcClient: {
-            /** @description The URL at which a person signs in. It may have a query, which must be kept. */
+            /** @description The URL at which a user signs in. It may have a query, which must be kept. */
             authorization_endpoint: string;
             /** @description The id under which Quorate is registered with the provider. */
             client_id: string;
@@ -6950,7 +6957,7 @@ export interface components {
             revision: number;
             /**
              * Format: int64
-             * @description Numbers the deferred events of the instance, from 0. A wait takes it as `deferred`.
+             * @description Numbers the deferred events of the instance, from 0. Pass it to a wait as `deferred`.
              */
             sequence: number;
             /** @description The instance's state, unchanged. */
@@ -7074,15 +7081,15 @@ export interface components {
             key?: string | null;
             /**
              * Format: int32
-             * @description The most tasks to lease, from 1 (the default) to 1,000. The response may have fewer, even if
-             *     more are ready.
+             * @description The maximum number of tasks to lease, from 1 (the default) to 1,000. The response may have
+             *     fewer, even if more are ready.
              */
             max?: number | null;
             /** @description The outcomes of up to 1,000 earlier tasks. A poll with reports never waits. */
             reports?: components["schemas"]["Report"][];
             /**
-             * @description The names of the tasks that the worker handles, 1 to 256. They take turns. The machine must
-             *     have at least one of them.
+             * @description The names of the tasks that the worker handles, 1 to 256. They are served round-robin. The
+             *     machine must have at least one of them.
              */
             tasks: string[];
             /**
@@ -7331,7 +7338,7 @@ export interface components {
             revision: number;
             /**
              * Format: int64
-             * @description Numbers the deferred events of the instance, from 0. A wait takes it as `deferred`.
+             * @description Numbers the deferred events of the instance, from 0. Pass it to a wait as `deferred`.
              */
             sequence: number;
             /** @description The instance's state, unchanged. */
@@ -7455,10 +7462,7 @@ export interface components {
              *     transition leads there. The value is the operator's reason, which the history keeps.
              */
             force?: string | null;
-            /**
-             * @description With `force`: proceeds even if effects in the undo log may then be neither kept nor
-             *     undone.
-             */
+            /** @description With `force`: proceeds even if this skips the compensation in the undo log. */
             skip_undo?: boolean;
             /**
              * @description The target state, as an alternative to `event`. If several events lead to this state, the
@@ -7489,8 +7493,8 @@ export interface components {
             error?: components["schemas"]["Problem"] | null;
             instance?: components["schemas"]["Instance"] | null;
             /**
-             * @description The reads before this one have used up the request, so send this one again. The first read
-             *     of a request is always processed.
+             * @description The earlier reads have exhausted the request's budget, so retry this one. The first read of
+             *     a request is always processed.
              */
             unprocessed?: boolean;
         };
@@ -7655,7 +7659,7 @@ export interface components {
         Renewal: {
             /** @description The lease that the poll returned. */
             lease: components["schemas"]["Lease"];
-            /** @description Replaces the task's progress, which later attempts get too: any JSON of up to 4 KiB. */
+            /** @description Replaces the task's progress, which later attempts also receive: any JSON of up to 4 KiB. */
             progress?: unknown;
         };
         /** @description A lease after its renewal. */
@@ -7666,7 +7670,7 @@ export interface components {
              * @description The milliseconds from the renewal until the lease ends; 0 if it is lost.
              */
             expires_in_ms: number;
-            /** @description Whether the handler should go on. */
+            /** @description Whether the handler should continue. */
             status: components["schemas"]["LeaseStatus"];
         };
         /** @description The response to `POST /v1/machines/{machine}/tasks/renew`. */
@@ -7685,7 +7689,7 @@ export interface components {
             action: components["schemas"]["RepairAction"];
             /** @description With `dry_run`, the `cursor` of the previous response. */
             cursor?: string | null;
-            /** @description Only finds out what would happen. This is a read, and starts no job. */
+            /** @description Only reports what would happen. This is a read, and starts no job. */
             dry_run?: boolean;
             filter?: components["schemas"]["IncidentFilter"] | null;
             /** @description The ids of at most 1,000 incidents. */
@@ -7700,12 +7704,12 @@ export interface components {
             /** @description For `resolve`, the output in the type of the instance's version. By default, `{}`. */
             output?: unknown;
             /**
-             * @description For `retry`, whether to repeat work that has been done: to run a handler again whose output does
-             *     not fit, or to replace a deleted child.
+             * @description For `retry`, whether to repeat work that has been done: to run a handler again whose output
+             *     is invalid, or to replace a deleted child.
              */
             rerun?: boolean;
         };
-        /** @description How far a node has applied the log with which it has started. */
+        /** @description The progress of a node's log replay at startup. */
         ReplayProgress: {
             /**
              * Format: int64
@@ -7720,7 +7724,7 @@ export interface components {
         };
         /** @description How an attempt has ended. Any report about a cancelled task confirms that it has stopped. */
         Report: components["schemas"]["Report_complete"] | components["schemas"]["Report_fail"] | components["schemas"]["Report_release"];
-        /** @description What became of one report. */
+        /** @description The result of one report. */
         ReportResult: {
             error?: components["schemas"]["TaskError"] | null;
             /** @description The effect of the report. */
@@ -7774,7 +7778,7 @@ export interface components {
             /** @description Makes this the last attempt, whatever the retry policy says. */
             permanent?: boolean;
         };
-        /** @description The worker gives the task back, without using up an attempt. */
+        /** @description The worker returns the task to its queue, without using up an attempt. */
         Report_release: {
             /**
              * @description discriminator enum property added by openapi-typescript
@@ -7794,11 +7798,11 @@ export interface components {
             /** @description One result for each report, in the same order. */
             results: components["schemas"]["ReportResult"][];
         };
-        /** @description Starts a bulk job that ends the delays of all tasks that wait for a retry. */
+        /** @description Starts a bulk job that immediately retries all tasks that are in backoff. */
         RetryAllTasks: {
             /** @description With `dry_run`, the `cursor` of the previous response. */
             cursor?: string | null;
-            /** @description Only finds out what would happen. This is a read, and starts no job. */
+            /** @description Only reports what would happen. This is a read, and starts no job. */
             dry_run?: boolean;
             /** @description Selects only tasks with this name. */
             task?: string | null;
@@ -7844,11 +7848,11 @@ export interface components {
             /** @description The value of the setting. Secrets are masked. */
             value: string;
         };
-        /** @description The response to `GET /v1/sign-in`: how people sign in. */
+        /** @description The response to `GET /v1/sign-in`: the single sign-on (SSO) settings. */
         SignIn: {
             oidc?: components["schemas"]["OidcClient"] | null;
         };
-        /** @description The tokens of a person who has signed in. */
+        /** @description The tokens of a user who has signed in. */
         SignInTokens: {
             /** @description The bearer token: a JSON Web Token, which is valid until the time in its claim `exp`. */
             id_token: string;
@@ -7866,11 +7870,11 @@ export interface components {
         /** @description The response to a [`Simulate`] request. */
         Simulated: {
             instance?: components["schemas"]["Instance"] | null;
-            /** @description Its children, and all other instances that have come to exist: at most 100 of each machine. */
+            /** @description Its children, and all other instances that were created: at most 100 of each machine. */
             others?: components["schemas"]["Instance"][];
             /** @description Everything that happened to the instance, oldest first. */
             records: components["schemas"]["HistoryRecord"][];
-            /** @description The rejected steps. The simulation goes on after them. */
+            /** @description The rejected steps. The simulation continues after them. */
             rejections: components["schemas"]["StepRejection"][];
             /** @description The records that its streams retain after the last step, by the name of the stream. */
             streams?: {
@@ -7951,7 +7955,7 @@ export interface components {
             /** @description Advances the clock to a time such as `2030-01-31T09:00:00Z`. Without an offset, it is in UTC. */
             until?: string | null;
         };
-        /** @description A task that did not wait for a retry. */
+        /** @description A task that was not waiting for a retry. */
         SkippedTask: {
             /** @description The task id. */
             id: components["schemas"]["TaskId"];
@@ -8230,7 +8234,7 @@ export interface components {
             length: number;
             /**
              * Format: int64
-             * @description The offset that the next record will get.
+             * @description The offset of the next record to be appended.
              */
             next_offset: number;
         };
@@ -8249,11 +8253,11 @@ export interface components {
              * @description The number of items that were ever appended. The ends of attempts do not count.
              */
             length: number;
-            /** @description Whether further records can be read at once. */
+            /** @description Whether further records can be read immediately. */
             more: boolean;
             /**
              * Format: int64
-             * @description The offset that the next record of the stream will get.
+             * @description The offset of the next record to be appended to the stream.
              */
             next_offset: number;
             /** @description Oldest first. There may be fewer than the limit if they are large. */
@@ -8335,7 +8339,10 @@ export interface components {
             state: string;
             /** @description What the task is waiting for. */
             status: components["schemas"]["TaskStatus"];
-            /** @description Whether a worker has gone silent while it held the task. A worker gets one suspect at a time. */
+            /**
+             * @description Whether a worker stopped responding while it held the task, which may have crashed it. A
+             *     worker receives only one such task at a time.
+             */
             suspect?: boolean;
             /** @description The name of the task. */
             task: string;
@@ -8362,7 +8369,7 @@ export interface components {
             failed: number;
             /**
              * Format: int64
-             * @description Waiting for a worker, or for room within their limits.
+             * @description Waiting for a worker, or for capacity under their limits.
              */
             ready: number;
             /**
@@ -8406,13 +8413,13 @@ export interface components {
              *     `outcome_unknown`, `input_invalid`, `output_invalid` and `transition_failed`.
              */
             code: string;
-            /** @description An explanation for people. */
+            /** @description A human-readable explanation. */
             message: string;
             /** @description The stack trace of the handler. */
             stack?: string | null;
         };
         TaskId: string;
-        /** @description Limits on the tasks of a queue, over all workers. */
+        /** @description Limits on the tasks of a queue, across all workers. */
         TaskLimits: {
             concurrency?: components["schemas"]["ConcurrencyLimit"] | null;
             rate?: components["schemas"]["RateLimit"] | null;
@@ -8780,7 +8787,7 @@ export interface components {
              * @description The number of tasks whose wait has ended.
              */
             retried: number;
-            /** @description Those of the `ids` that did not wait for a retry. */
+            /** @description Those of the `ids` that were not waiting for a retry. */
             skipped: components["schemas"]["SkippedTask"][];
         };
         /** @description The response to `GET /v1/test-clock` and `POST /v1/test-clock/advance`. */
@@ -9011,7 +9018,7 @@ export interface components {
             state: string;
         };
         /**
-         * @description The instance or one of its descendants has an incident, so it may not go on without an
+         * @description The instance or one of its descendants has an incident, so it may not proceed without an
          *     operator.
          */
         WaitOutcome_incident: {
@@ -9054,7 +9061,7 @@ export interface components {
             /** @description The name of the state. */
             state: string;
         };
-        /** @description The time was up first. */
+        /** @description The wait timed out. */
         WaitOutcome_timed_out: {
             /**
              * @description discriminator enum property added by openapi-typescript
@@ -9065,7 +9072,7 @@ export interface components {
             position: components["schemas"]["Position"];
         };
         /**
-         * @description A cause that passes by itself.
+         * @description The transient condition that blocks waiting work.
          * @enum {string}
          */
         WaitReason: "quota" | "limit" | "suspended" | "busy" | "invocation";
@@ -9074,7 +9081,10 @@ export interface components {
          *     Without one, it is about all waits that have no such line yet.
          */
         WaitUpdate: {
-            /** @description Set on the last line, unless that is an error: the time is up, or all waits have ended. */
+            /**
+             * @description Set on the last line, unless that is an error: the request has timed out, or all waits have
+             *     ended.
+             */
             complete?: boolean;
             error?: components["schemas"]["Problem"] | null;
             /**
@@ -9091,17 +9101,17 @@ export interface components {
             cursor?: string | null;
             /**
              * Format: int64
-             * @description The number of all waiting work of the machine.
+             * @description The total number of waiting work items of the machine.
              */
             total: number;
             /** @description The work, oldest first. */
             waiting: components["schemas"]["WaitingWork"][];
         };
-        /** @description Work that goes on by itself once its cause has passed. */
+        /** @description Work that is blocked by a transient condition, and resumes automatically. */
         WaitingWork: {
             /**
              * Format: int64
-             * @description The number of later messages between the same two instances that wait behind it.
+             * @description The number of later messages between the same two instances that are queued behind it.
              */
             held: number;
             /** @description The id of that instance. It may have been deleted since. */
@@ -9110,7 +9120,7 @@ export interface components {
             kind: components["schemas"]["WorkKind"];
             /** @description The machine of the instance that has caused the work. For a message, that is its sender. */
             machine: string;
-            /** @description The reason with its details, for people. */
+            /** @description A human-readable reason, with details. */
             message: string;
             /** @description The name of the invocation, the timer or the event. */
             name: string;
@@ -9155,7 +9165,7 @@ export interface components {
             machine: string;
             /**
              * Format: int64
-             * @description The number of its pieces of waiting work, however long they have waited.
+             * @description The number of its waiting work items, however long they have waited.
              */
             waiting: number;
         };
@@ -9578,8 +9588,8 @@ export interface operations {
                 /** @description Only this machine. By default, all machines that the caller may read. */
                 machine?: string;
                 /**
-                 * @description `linearizable` (the default), or `stale` to read this node's state without asking the
-                 *     leader.
+                 * @description `linearizable` (the default), or `stale` to read this node's state without contacting
+                 *     the leader.
                  */
                 consistency?: string;
                 /** @description How long to wait, such as `2s` or `500ms`. */
@@ -9627,8 +9637,8 @@ export interface operations {
         parameters: {
             query?: {
                 /**
-                 * @description `linearizable` (the default), or `stale` to read this node's state without asking the
-                 *     leader.
+                 * @description `linearizable` (the default), or `stale` to read this node's state without contacting
+                 *     the leader.
                  */
                 consistency?: string;
                 /** @description How long to wait, such as `2s` or `500ms`. */
@@ -10126,8 +10136,8 @@ export interface operations {
         parameters: {
             query?: {
                 /**
-                 * @description `linearizable` (the default), or `stale` to read this node's state without asking the
-                 *     leader.
+                 * @description `linearizable` (the default), or `stale` to read this node's state without contacting
+                 *     the leader.
                  */
                 consistency?: string;
                 /** @description How long to wait, such as `2s` or `500ms`. */
@@ -10398,8 +10408,8 @@ export interface operations {
         parameters: {
             query?: {
                 /**
-                 * @description `linearizable` (the default), or `stale` to read this node's state without asking the
-                 *     leader.
+                 * @description `linearizable` (the default), or `stale` to read this node's state without contacting
+                 *     the leader.
                  */
                 consistency?: string;
                 /** @description How long to wait, such as `2s` or `500ms`. */
@@ -10490,8 +10500,8 @@ export interface operations {
                 /** @description The `cursor` of the previous page. */
                 cursor?: string;
                 /**
-                 * @description `linearizable` (the default), or `stale` to read this node's state without asking the
-                 *     leader.
+                 * @description `linearizable` (the default), or `stale` to read this node's state without contacting
+                 *     the leader.
                  */
                 consistency?: string;
                 /** @description How long to wait, such as `2s` or `500ms`. */
@@ -10541,8 +10551,8 @@ export interface operations {
                 /** @description The version of the definition. Defaults to the latest. */
                 version?: number;
                 /**
-                 * @description `linearizable` (the default), or `stale` to read this node's state without asking the
-                 *     leader.
+                 * @description `linearizable` (the default), or `stale` to read this node's state without contacting
+                 *     the leader.
                  */
                 consistency?: string;
                 /** @description How long to wait, such as `2s` or `500ms`. */
@@ -10662,7 +10672,10 @@ export interface operations {
     delete_machine: {
         parameters: {
             query?: {
-                /** @description Delete it even if a version in use of another machine names it, or its messages are on their way. */
+                /**
+                 * @description Delete it even if another machine's version in use refers to it, or it has messages in
+                 *     flight.
+                 */
                 force?: boolean;
                 /** @description How long to wait, such as `2s` or `500ms`. */
                 timeout?: string;
@@ -10853,8 +10866,8 @@ export interface operations {
                 /** @description The values of the parameters in `where`, as a JSON object such as `{"customer":"c7"}`. */
                 where_params?: string;
                 /**
-                 * @description `linearizable` (the default), or `stale` to read this node's state without asking the
-                 *     leader.
+                 * @description `linearizable` (the default), or `stale` to read this node's state without contacting
+                 *     the leader.
                  */
                 consistency?: string;
                 /** @description How long to wait, such as `2s` or `500ms`. */
@@ -10917,8 +10930,8 @@ export interface operations {
                 /** @description The `cursor` of the previous page. */
                 cursor?: string;
                 /**
-                 * @description `linearizable` (the default), or `stale` to read this node's state without asking the
-                 *     leader.
+                 * @description `linearizable` (the default), or `stale` to read this node's state without contacting
+                 *     the leader.
                  */
                 consistency?: string;
                 /** @description How long to wait, such as `2s` or `500ms`. */
@@ -10983,8 +10996,8 @@ export interface operations {
                 /** @description The `cursor` of the previous page. */
                 cursor?: string;
                 /**
-                 * @description `linearizable` (the default), or `stale` to read this node's state without asking the
-                 *     leader.
+                 * @description `linearizable` (the default), or `stale` to read this node's state without contacting
+                 *     the leader.
                  */
                 consistency?: string;
                 /** @description How long to wait, such as `2s` or `500ms`. */
@@ -11153,8 +11166,8 @@ export interface operations {
                 /** @description The `cursor` of the previous page. */
                 cursor?: string;
                 /**
-                 * @description `linearizable` (the default), or `stale` to read this node's state without asking the
-                 *     leader.
+                 * @description `linearizable` (the default), or `stale` to read this node's state without contacting
+                 *     the leader.
                  */
                 consistency?: string;
                 /** @description How long to wait, such as `2s` or `500ms`. */
@@ -11299,8 +11312,8 @@ export interface operations {
         parameters: {
             query?: {
                 /**
-                 * @description `linearizable` (the default), or `stale` to read this node's state without asking the
-                 *     leader.
+                 * @description `linearizable` (the default), or `stale` to read this node's state without contacting
+                 *     the leader.
                  */
                 consistency?: string;
                 /** @description How long to wait, such as `2s` or `500ms`. */
@@ -11563,8 +11576,8 @@ export interface operations {
                 /** @description The `cursor` of the previous page. */
                 cursor?: string;
                 /**
-                 * @description `linearizable` (the default), or `stale` to read this node's state without asking the
-                 *     leader.
+                 * @description `linearizable` (the default), or `stale` to read this node's state without contacting
+                 *     the leader.
                  */
                 consistency?: string;
                 /** @description How long to wait, such as `2s` or `500ms`. */
@@ -11621,8 +11634,8 @@ export interface operations {
                 /** @description The maximum number of records on the page. */
                 limit?: number;
                 /**
-                 * @description `linearizable` (the default), or `stale` to read this node's state without asking the
-                 *     leader.
+                 * @description `linearizable` (the default), or `stale` to read this node's state without contacting
+                 *     the leader.
                  */
                 consistency?: string;
                 /** @description How long to wait, such as `2s` or `500ms`. */
@@ -12001,7 +12014,7 @@ export interface operations {
                  *     the etag of a write, the wait begins with the state in which that write has left the instance.
                  */
                 from?: string;
-                /** @description Keep waiting although the instance or one of its descendants has an incident. */
+                /** @description Keep waiting even if the instance or one of its descendants has an incident. */
                 ignore_incidents?: boolean;
                 /** @description Ignore the incidents that were raised before this log index, such as the `index` of a write. */
                 incidents_from?: number;
@@ -12197,8 +12210,8 @@ export interface operations {
                 /** @description The version of the definition. Defaults to the latest. */
                 version?: number;
                 /**
-                 * @description `linearizable` (the default), or `stale` to read this node's state without asking the
-                 *     leader.
+                 * @description `linearizable` (the default), or `stale` to read this node's state without contacting
+                 *     the leader.
                  */
                 consistency?: string;
                 /** @description How long to wait, such as `2s` or `500ms`. */
@@ -12253,8 +12266,8 @@ export interface operations {
         parameters: {
             query?: {
                 /**
-                 * @description `linearizable` (the default), or `stale` to read this node's state without asking the
-                 *     leader.
+                 * @description `linearizable` (the default), or `stale` to read this node's state without contacting
+                 *     the leader.
                  */
                 consistency?: string;
                 /** @description How long to wait, such as `2s` or `500ms`. */
@@ -12459,8 +12472,8 @@ export interface operations {
                 /** @description The `cursor` of the previous page. */
                 cursor?: string;
                 /**
-                 * @description `linearizable` (the default), or `stale` to read this node's state without asking the
-                 *     leader.
+                 * @description `linearizable` (the default), or `stale` to read this node's state without contacting
+                 *     the leader.
                  */
                 consistency?: string;
                 /** @description How long to wait, such as `2s` or `500ms`. */
@@ -13130,8 +13143,8 @@ export interface operations {
         parameters: {
             query?: {
                 /**
-                 * @description `linearizable` (the default), or `stale` to read this node's state without asking the
-                 *     leader.
+                 * @description `linearizable` (the default), or `stale` to read this node's state without contacting
+                 *     the leader.
                  */
                 consistency?: string;
                 /** @description How long to wait, such as `2s` or `500ms`. */
@@ -13188,8 +13201,8 @@ export interface operations {
                 /** @description The `cursor` of the previous page. */
                 cursor?: string;
                 /**
-                 * @description `linearizable` (the default), or `stale` to read this node's state without asking the
-                 *     leader.
+                 * @description `linearizable` (the default), or `stale` to read this node's state without contacting
+                 *     the leader.
                  */
                 consistency?: string;
                 /** @description How long to wait, such as `2s` or `500ms`. */
@@ -13240,8 +13253,8 @@ export interface operations {
         parameters: {
             query?: {
                 /**
-                 * @description `linearizable` (the default), or `stale` to read this node's state without asking the
-                 *     leader.
+                 * @description `linearizable` (the default), or `stale` to read this node's state without contacting
+                 *     the leader.
                  */
                 consistency?: string;
                 /** @description How long to wait, such as `2s` or `500ms`. */
@@ -13544,8 +13557,8 @@ export interface operations {
         parameters: {
             query?: {
                 /**
-                 * @description `linearizable` (the default), or `stale` to read this node's state without asking the
-                 *     leader.
+                 * @description `linearizable` (the default), or `stale` to read this node's state without contacting
+                 *     the leader.
                  */
                 consistency?: string;
                 /** @description How long to wait, such as `2s` or `500ms`. */
@@ -13644,7 +13657,7 @@ export interface operations {
         };
         requestBody?: never;
         responses: {
-            /** @description How people sign in. */
+            /** @description The single sign-on settings. */
             200: {
                 headers: {
                     [name: string]: unknown;
@@ -13740,8 +13753,8 @@ export interface operations {
         parameters: {
             query?: {
                 /**
-                 * @description `linearizable` (the default), or `stale` to read this node's state without asking the
-                 *     leader.
+                 * @description `linearizable` (the default), or `stale` to read this node's state without contacting
+                 *     the leader.
                  */
                 consistency?: string;
                 /** @description How long to wait, such as `2s` or `500ms`. */
@@ -13895,7 +13908,7 @@ export interface operations {
         };
         requestBody?: never;
         responses: {
-            /** @description The nodes have been asked. */
+            /** @description The verification has started. */
             200: {
                 headers: {
                     /** @description The node's election timeout in milliseconds. */
@@ -13927,8 +13940,8 @@ export interface operations {
                 /** @description Only this machine. By default, all machines that the caller may read. */
                 machine?: string;
                 /**
-                 * @description `linearizable` (the default), or `stale` to read this node's state without asking the
-                 *     leader.
+                 * @description `linearizable` (the default), or `stale` to read this node's state without contacting
+                 *     the leader.
                  */
                 consistency?: string;
                 /** @description How long to wait, such as `2s` or `500ms`. */
@@ -14020,8 +14033,8 @@ export interface operations {
         parameters: {
             query?: {
                 /**
-                 * @description `linearizable` (the default), or `stale` to read this node's state without asking the
-                 *     leader.
+                 * @description `linearizable` (the default), or `stale` to read this node's state without contacting
+                 *     the leader.
                  */
                 consistency?: string;
                 /** @description How long to wait, such as `2s` or `500ms`. */
@@ -14081,7 +14094,7 @@ export interface operations {
             };
         };
         responses: {
-            /** @description How far the clock has got. */
+            /** @description The time that the clock has reached. */
             200: {
                 headers: {
                     /** @description The node's election timeout in milliseconds. */
@@ -14111,8 +14124,8 @@ export interface operations {
         parameters: {
             query?: {
                 /**
-                 * @description `linearizable` (the default), or `stale` to read this node's state without asking the
-                 *     leader.
+                 * @description `linearizable` (the default), or `stale` to read this node's state without contacting
+                 *     the leader.
                  */
                 consistency?: string;
                 /** @description How long to wait, such as `2s` or `500ms`. */

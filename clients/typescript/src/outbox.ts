@@ -64,7 +64,7 @@ export class Outbox {
     event: string,
     options: { data?: unknown; create?: boolean | undefined; context?: unknown } = {},
   ) {
-    // The connector takes the context of a proposal as the request to create the instance.
+    // The connector treats the context of a proposal as the request to create the instance.
     const context = options.create ? (options.context ?? {}) : undefined;
     return this.#add(machine, id, event, options.data, context);
   }

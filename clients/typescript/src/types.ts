@@ -16,7 +16,7 @@ type Param = string | number | boolean | Date;
  */
 export type Params = Readonly<Record<string, Param | readonly Param[]>>;
 
-/** What `quorate codegen` says about a machine. As it stands, it describes any machine. */
+/** The types that `quorate codegen` generates for a machine. This base type matches any machine. */
 export type MachineTypes = {
   /** The states that an instance can be in. A leaf of a region appears as `${leaf},${string}`. */
   state: string;
@@ -48,7 +48,9 @@ export type StreamsOf<T extends MachineTypes> = T extends { streams: infer S ext
 /** The name of one of a machine's streams. */
 export type StreamName<T extends MachineTypes> = keyof StreamsOf<T> & string;
 
-/** A record of a stream. It has an `item`, or says how an `attempt` with items has `ended`. */
+/**
+ * A record of a stream: either an `item`, or an `attempt` that appended items and how it `ended`.
+ */
 export type StreamRecord<Item = unknown> = Omit<Schemas["StreamRecord"], "item" | "ended"> &
   (
     | { item: Item; ended?: undefined }
@@ -63,7 +65,7 @@ export type StreamPage<Item = unknown> = Omit<Schemas["StreamPage"], "records"> 
 /** The result of an append. */
 export type Appended = Schemas["Outcome_appended"];
 
-/** What the handler of a task gets, and what it returns. */
+/** The input and output types of a task's handler. */
 export type TaskTypes = { input: JsonObject; output: unknown };
 
 /** The name of a machine, with its types. `quorate codegen --lang typescript` generates one. */
@@ -87,7 +89,7 @@ export type Leaf<S> = S extends `${infer First},${infer Rest}`
   ? First | (string extends Rest ? never : Leaf<Rest>)
   : S;
 
-/** A state in a filter, where a parent stands for its descendants. */
+/** A state in a filter, where a parent also matches its descendants. */
 export type StateName<T extends MachineTypes> = Leaf<T["state"]> | T["parent"];
 
 /** Replaces the states and the context in each member of the union `W` with those of a machine. */
@@ -144,7 +146,7 @@ type WithId<E> = E extends {
 /** The result of `wait`: its `outcome` is `reached`, `ended`, `deleted`, `incident` or `timed_out`. */
 export type WaitOutcome<T extends MachineTypes = MachineTypes> = Typed<Schemas["WaitOutcome"], T>;
 
-/** Conditions of a proposal. It is rejected unless the instance meets all of them. */
+/** Preconditions of a proposal. It is rejected unless the instance meets all of them. */
 export type Expect<T extends MachineTypes = MachineTypes> = Omit<Schemas["Expect"], "state"> & {
   /** A state that must be active. */
   state?: StateName<T> | T["state"] | null | undefined;
@@ -171,7 +173,9 @@ export interface CallOptions {
 
 /** The options of every read. */
 export interface ReadOptions extends CallOptions {
-  /** `stale` reads the state of one node without asking the leader, and may miss recent writes. */
+  /**
+   * `stale` reads the state of one node without contacting the leader, and may miss recent writes.
+   */
   consistency?: "linearizable" | "lease" | "stale" | undefined;
 }
 

@@ -22,7 +22,7 @@ export function newKey(): string {
 
 export type Timer = ReturnType<typeof setTimeout>;
 
-/** Like `setTimeout`, which would fire at once after a delay of more than 24 days. */
+/** Like `setTimeout`, which would fire immediately after a delay of more than 24 days. */
 export function after(ms: number, callback: () => void): Timer {
   return setTimeout(callback, Math.min(Math.max(Math.ceil(ms), 0), 2 ** 31 - 1));
 }
@@ -34,8 +34,9 @@ function runAbortCallbacks(this: AbortSignal): void {
 }
 
 /**
- * Calls `callback` when `signal` is aborted, or at once if it is. Returns a function that undoes
- * this. All callbacks share one listener, because Node 20 warns of a leak if a signal has eleven.
+ * Calls `callback` when `signal` is aborted, or immediately if it is. Returns a function that
+ * undoes this. All callbacks share one listener, because Node 20 warns of a leak if a signal has
+ * eleven.
  */
 export function onAbort(signal: AbortSignal | undefined, callback: () => void): () => void {
   if (signal?.aborted) callback();

@@ -27,7 +27,7 @@ await client.apply(jobs, await readFile(`${ROOT}examples/jobs.toml`, "utf8"));
 
 const idsOf = (rows: { id: string }[]) => rows.map((row) => row.id);
 
-/** A client whose requests are recorded, and get their response from `respond`. */
+/** A client whose requests are recorded, and receive their response from `respond`. */
 function spy(respond: (url: string, init: RequestInit) => Promise<Response> = fetch) {
   const requests: { url: string; headers: Headers }[] = [];
   const record = (url: string, init: RequestInit) => {

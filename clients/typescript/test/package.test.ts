@@ -1,4 +1,4 @@
-// The package as a user gets it: `npm pack`, the README, the examples, the test server.
+// The package as a user receives it: `npm pack`, the README, the examples, the test server.
 
 import assert from "node:assert/strict";
 import { spawn } from "node:child_process";

@@ -1,4 +1,4 @@
-// The typed fields of contexts and payloads: "Fields" in docs/reference/machines.md.
+// The typed fields of contexts and payloads: "Types" in docs/reference/expressions.md.
 
 import type { JsonObject } from "quorate";
 import { toChart } from "../map/chart";

@@ -61,7 +61,7 @@ async function readAgain(cache: QueryClient) {
     predicate: ({ queryKey: [name], state }) =>
       name !== STATUS_KEY[0] && (name !== "instances" || state.status !== "success"),
   };
-  // Reads that wait for a quorum would hold up their successors.
+  // Reads that wait for a quorum would block their successors.
   await cache.cancelQueries(filter);
   await cache.invalidateQueries(filter);
 }

@@ -1,4 +1,4 @@
-// One wait has one age: every view takes its origin, its clock and its rounding from here.
+// All views use the origin, clock and rounding defined here, so that they show the same age.
 
 import type { Schemas } from "quorate";
 import { useNow } from "../api/clock";

@@ -13,7 +13,7 @@ function explain(outage: Outage): [title: string, text: string] {
         "The cluster has lost its quorum.",
         `It needs ${needed} of its ${voters} nodes, and only ${up} can be reached. It accepts no changes, ` +
           `fires no timers and starts no tasks until you start ${plural(needed - up, "more node")} or ` +
-          "repair the network. Then it goes on where it stopped.",
+          "repair the network. Then it continues where it stopped.",
       ];
     }
     case "election":

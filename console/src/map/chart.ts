@@ -42,7 +42,7 @@ export interface Transition {
   kind: "event" | "timer" | "task" | "always" | "done";
   /** The event or wildcard, the key of the timer, or the event of a task, such as `(done NAME)`. */
   key: string;
-  /** The trigger as people read it, such as `pay` or `after 15m`. */
+  /** The trigger as users read it, such as `pay` or `after 15m`. */
   label: string;
   guard?: string;
   roles: string[];
@@ -64,7 +64,7 @@ export interface Chart {
 type Many<T> = T | T[] | undefined;
 
 interface RawTransition {
-  /** Always a full path in canonical form, in places with a leading `#`. */
+  /** Always a full path in canonical form, sometimes with a leading `#`. */
   target?: string;
   from?: string[];
   guard?: string;

@@ -75,7 +75,7 @@ export const isInnerStart = (node: string) => node.endsWith(".^");
 export const isErrorArrow = ({ transitions }: Arrow) =>
   transitions.length > 0 && transitions.every(isFailure);
 
-/** A node as people read it. */
+/** A node as users read it. */
 export function nodeName(node: string): string {
   if (node === ANY) return "any state";
   return isStart(node) ? "start" : node;

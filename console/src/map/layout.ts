@@ -40,7 +40,7 @@ export interface Layout {
 }
 
 export interface Options {
-  /** Leave room for counts and durations. */
+  /** Leave space for counts and durations. */
   figures: boolean;
   /** Label arrows with their triggers. */
   captions: boolean;
@@ -311,7 +311,7 @@ async function place(
     const size = labelSize(arrow, caption, options);
     const node = nodes.get(from);
     if (from === to && node && !node.children && size) {
-      // ELK puts the label of a loop far from it, so it only reserves room beside the state.
+      // ELK puts the label of a loop far from it, so it only reserves space beside the state.
       loops.set(from, { arrow, ...size });
       const layoutOptions = { "elk.nodeLabels.placement": "OUTSIDE H_RIGHT V_CENTER" };
       node.labels = [{ text: id, ...size, width: size.width + LOOP, layoutOptions }];
@@ -354,7 +354,7 @@ async function place(
   return layout;
 }
 
-/** The size of a label, with room for the widest figures, so that they never move anything. */
+/** The size of a label, with space for the widest figures, so that they never move anything. */
 function labelSize({ from }: Arrow, caption: Line[], { figures, captions }: Options) {
   const counted = figures && !isInnerStart(from);
   if (!counted && caption.length === 0) return undefined;

@@ -32,7 +32,8 @@ export function mainPath({ states, arrows }: Graph) {
         b.from.length - a.from.length ||
         endsHere(a) - endsHere(b),
     );
-    // An optional step, such as a review, stands in line, and the usual arrow goes around it.
+    // An optional step, such as a review, is aligned with the main path, and the usual arrow goes
+    // around it.
     const parent = byPath.get(here)?.parent;
     const after = next?.to ?? ROOT;
     const isSibling = (id: string) => byPath.get(id)?.leaf && byPath.get(id)?.parent === parent;

@@ -66,7 +66,7 @@ function Events({ filter }: { filter: Filter }) {
   const client = useClient();
   const [isPaused, setPaused] = useState(false);
   const isActive = useVisible() && !isPaused;
-  // After a pause, the newest events are read again, and the watch goes on from there.
+  // After a pause, the newest events are read again, and the watch continues from there.
   const recent = useQuery({
     queryKey: ["events", filter],
     queryFn: ({ signal }) => client.events({ ...filter, limit: MAX_ROWS, signal }),

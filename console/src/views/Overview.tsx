@@ -174,7 +174,7 @@ function incidentProblems({ machines }: Schemas["IncidentSummary"]): Problem[] {
     }
   }
   for (const { machine, waiting } of machines.filter((it) => it.waiting > 0)) {
-    const detail = `${plural(waiting, "piece")} of work cannot go on yet`;
+    const detail = `${plural(waiting, "piece")} of work cannot proceed yet`;
     const to = routes.incidents(machine);
     problems.push({ kind: "waiting", tone: "warn", subject: machine, detail, to });
   }

@@ -12,7 +12,7 @@ class QuorateError(Exception):
 
     Attributes:
         code: What went wrong, such as "no_transition". A newer server may send new codes.
-        detail: The reason, for people.
+        detail: A human-readable reason.
         hint: What to do about it. It may be empty.
         applied: Whether any attempt of the call took effect: "no", "unknown" or "yes".
         body: All fields of the server's response.
@@ -34,7 +34,7 @@ class QuorateError(Exception):
 
 
 class WorkerError(Exception):
-    """A problem that a worker has noticed itself, such as a lost lease. `on_error` gets it."""
+    """A problem that the worker has detected, such as a lost lease. `on_error` receives it."""
 
 
 class RejectedError(QuorateError):
@@ -66,7 +66,7 @@ class LeaseLostError(RejectedError):
 
 
 class ConflictError(QuorateError):
-    """An expectation does not hold, or an id, a key or a version is already in use."""
+    """A precondition has failed, or an id, a key or a version is already in use."""
 
 
 class AlreadyExistsError(ConflictError, RejectedError):
@@ -208,7 +208,7 @@ def no_response(detail: str, applied: str = "no") -> QuorateError:
 
 def queue_full(what: str) -> QuorateError:
     detail = f"the client has too many {what} in its queue"
-    return problem("overloaded", detail, "make fewer at once, or raise `max_queued_calls`")
+    return problem("overloaded", detail, "make fewer at a time, or raise `max_queued_calls`")
 
 
 def client_closed() -> RuntimeError:

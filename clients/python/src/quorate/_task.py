@@ -1,4 +1,4 @@
-"""What a handler gets, and what it can raise."""
+"""The argument of a task handler, and the exceptions that a handler can raise."""
 
 import asyncio
 import json
@@ -16,7 +16,7 @@ from ._transport.request import encode
 from ._typing import NoInfer
 
 _MAX_PROGRESS_BYTES = 4 << 10
-#: The seconds between two looks of a coroutine at an event that another thread sets.
+#: The interval in seconds at which a coroutine polls an event that another thread sets.
 _CHECK_INTERVAL = 0.05
 
 TaskInputT = TypeVar("TaskInputT", default=Any)
@@ -67,7 +67,7 @@ class TaskType(Generic[TaskInputT, TaskOutputT]):
 
 @dataclass(kw_only=True, eq=False)
 class Task(Generic[TaskInputT]):
-    """One attempt of a task. To test a handler, call it with a task of your own.
+    """One attempt of a task. To test a handler, call it with a task that you construct.
 
     >>> task = Task(input=TaskInput(pages=10))
     >>> task.progress({"page": 3})
@@ -105,7 +105,7 @@ class Task(Generic[TaskInputT]):
     traceparent: str | None = None
     #: Set when the task is `cancelled`. `task.cancellation.wait(5)` is a sleep that ends early.
     cancellation: threading.Event = field(default_factory=lambda: threading.Event(), repr=False)
-    #: In a task of your own, the items that the handler has appended to each stream.
+    #: In a task that a test constructs, the items that the handler has appended to each stream.
     appended: dict[str, list[Any]] = field(default_factory=dict, init=False, repr=False)
     _send: Callable[[str, object], Future[int | None]] | None = field(
         default=None, init=False, repr=False
@@ -114,7 +114,7 @@ class Task(Generic[TaskInputT]):
 
     @property
     def cancelled(self) -> bool:
-        """Whether the handler should give up, by raising an exception.
+        """Whether the handler should abort, by raising an exception.
 
         The instance has left the state, the attempt has timed out, the cluster says that the lease
         is lost, or the worker cannot wait any longer to stop. A handler that returns still counts
@@ -128,7 +128,7 @@ class Task(Generic[TaskInputT]):
             await asyncio.sleep(_CHECK_INTERVAL)
 
     def progress(self, value: object) -> None:
-        """Shows operators how far the handler is, and lets the next attempt resume from there.
+        """Reports progress, which operators can see and from which the next attempt can resume.
 
         It does not wait. The worker sends the newest value within about a second.
 
@@ -146,8 +146,8 @@ class Task(Generic[TaskInputT]):
     ) -> int | None:
         """Appends items to a stream of the instance, and returns the offset of the first.
 
-        The items name this attempt, and readers learn how it ends. The call blocks until a quorum
-        has them on disk, also through an outage. In a coroutine, use `append_async`.
+        The items are tagged with this attempt, and readers see its outcome. The call blocks until a
+        quorum has them on disk, also through an outage. In a coroutine, use `append_async`.
 
         A call stores all its items or none: up to 1,000, of at most 256 KiB of JSON each, and
         512 KiB together. With an empty list, it does nothing and returns `None`.
@@ -158,7 +158,8 @@ class Task(Generic[TaskInputT]):
 
         Raises:
             LeaseLostError: The lease has ended, so the outcome of the handler no longer counts.
-            RejectedError: An item does not fit the stream, or the storage quota is exceeded.
+            RejectedError: An item does not match the stream's schema, or the storage quota is
+                exceeded.
             TypeError: `items` is not a list, or cannot be written as JSON.
         """
         return self._append(stream_name(stream), items).result()
@@ -193,7 +194,7 @@ class TaskError(Exception):
 
     Args:
         code: What went wrong. The guards of `onError` read it as `event.error.code`.
-        message: The reason, for people. It defaults to that of the exception's cause, or the code.
+        message: A human-readable reason. It defaults to that of the exception's cause, or the code.
         delay: The seconds until the next attempt, instead of the delay of the retry policy.
     """
 

@@ -38,7 +38,7 @@ def _values(
 
 
 def _initial_context(create: bool, context: object) -> object:
-    """The connector takes the context of a proposal as the request to create the instance."""
+    """The connector treats the context of a proposal as the request to create the instance."""
     if context is not None and not create:
         raise ValueError("`context` needs `create=True`")
     return (context or {}) if create else None

@@ -45,7 +45,7 @@ def quorate_client(quorate_server: Server) -> Iterator[Client]:
 
 @pytest.fixture
 def quorate_clock(quorate_client: Client) -> Clock:
-    """Gives `quorate_server` a clock that stands still until the test advances it.
+    """Gives `quorate_server` a clock that is frozen until the test advances it.
 
     It starts at the present, or at the time in `@pytest.mark.quorate_clock(start)`.
     """

@@ -57,7 +57,7 @@ def find_binary() -> str:
 class Clock:
     """The clock of `Server(test_clock=...)`, or of `quorate dev --test-clock`.
 
-    It stands still until it is advanced. Leases and the `timeout` of tasks stay on real time.
+    It is frozen until it is advanced. Leases and the `timeout` of tasks stay on real time.
 
         with Server(test_clock=True) as server, server.client() as client:
             Clock(client).advance(timedelta(days=30))
@@ -92,14 +92,14 @@ class Clock:
 
         Args:
             time: The time to reach, with a time zone.
-            wait_for_tasks: Whether the clock stands still while a task is running or could start.
-                Turn that off to test a handler that is slow, or a worker that is missing.
-            timeout: How many real seconds the work at any one moment may take.
+            wait_for_tasks: Whether the clock stops while a task is running or could start. Turn
+                that off to test a handler that is slow, or a worker that is missing.
+            timeout: The real-time limit in seconds for the work that is due at any one instant.
 
         Raises:
-            TimeoutError: Some work holds up the clock. The message names it.
+            TimeoutError: Some work blocks the clock. The message names it.
             ValueError: `time` has no time zone.
-            QuorateError: Fails with `invalid_argument` if `time` has passed.
+            QuorateError: Fails with `invalid_argument` if `time` is in the past.
         """
         to_ms = (in_utc(time) - _EPOCH) // _MILLISECOND
         body = {"to_ms": to_ms, "wait_for_tasks": wait_for_tasks}

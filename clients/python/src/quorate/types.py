@@ -51,7 +51,8 @@ class Access(TypedDict):
 
     display_name: NotRequired[str | None]
     """
-    For a person, whose `name` is `ISSUER#SUBJECT`: a readable name, such as an email address.
+    For an OIDC user, whose `name` is `ISSUER#SUBJECT`: a readable name, such as an email
+    address.
     """
     expires_ms: NotRequired[int | None]
     """
@@ -59,8 +60,8 @@ class Access(TypedDict):
     """
     groups_warning: NotRequired[str | None]
     """
-    Present if a person may lack roles because their token names no groups. Says why, and what
-    to do about it.
+    Present if a user may lack roles because their token has no groups. Gives the cause and the
+    fix.
     """
     name: NotRequired[str | None]
     """
@@ -115,7 +116,7 @@ class AdvanceTestClock(TypedDict):
     """
     wait_for_tasks: NotRequired[bool | None]
     """
-    Whether the clock stands still while a task is running or could start. The default is true.
+    Whether the clock stops while a task is running or could start. The default is true.
     """
 
 
@@ -157,7 +158,7 @@ class ApplyDefinitions(TypedDict):
     """
     force: NotRequired[bool]
     """
-    Applies them in spite of `breaks`. What then does not fit becomes an incident.
+    Applies them despite `breaks`. Incompatible work then becomes an incident.
     """
     rollback: NotRequired[bool]
     """
@@ -188,7 +189,7 @@ class BatchResponseLineAppended(TypedDict):
     """
     line: int
     """
-    The number of the request line, from 1. Blank lines are counted, but get no response.
+    The number of the request line, from 1. Blank lines are counted, but have no response.
     """
     offset: int
     """
@@ -226,7 +227,7 @@ class Bulk(TypedDict):
     """
     dry_run: NotRequired[bool]
     """
-    Only finds out what would happen. This is a read, and starts no job.
+    Only reports what would happen. This is a read, and starts no job.
     """
     event: NotRequired[str | None]
     """
@@ -256,8 +257,7 @@ class Bulk(TypedDict):
     """
     skip_undo: NotRequired[bool]
     """
-    With `force` or `delete`: proceeds even if effects in the undo log may then be neither kept nor
-    undone.
+    With `force` or `delete`: proceeds even if this skips the compensation in the undo log.
     """
     state: NotRequired[str | None]
     """
@@ -334,7 +334,7 @@ class ClusterResumed(TypedDict):
 
 class ConcurrencyLimit(TypedDict):
     """
-    How many tasks may run at once. A cancelled task counts until its worker has stopped.
+    How many tasks may run concurrently. A cancelled task counts until its worker has stopped.
     """
 
     max: NotRequired[int | None]
@@ -399,12 +399,12 @@ class CreateInstance(TypedDict):
 
 class DeferredEvent(TypedDict):
     """
-    An event that an instance keeps until it comes to a state that handles it.
+    An event that an instance keeps until it reaches a state that handles it.
     """
 
     actor: NotRequired[str | None]
     """
-    Who has proposed it, if that is known.
+    The caller that proposed it, if known.
     """
     event: str
     """
@@ -549,8 +549,8 @@ class DeletionDeletedDeleted(TypedDict):
 
 class DeploymentFinding(TypedDict):
     """
-    Something that a deployment means for two versions. If the caller may not read one of their
-    machines, it has only a general `message` and `hint`.
+    A compatibility finding about two versions in a deployment. If the caller may not read one of
+    their machines, it has only a general `message` and `hint`.
     """
 
     field: NotRequired[str | None]
@@ -559,7 +559,7 @@ class DeploymentFinding(TypedDict):
     """
     hint: str
     """
-    The way forward.
+    How to fix it.
     """
     instances: int
     """
@@ -907,7 +907,7 @@ class IndexEntry(TypedDict):
 
 InvocationStatus: TypeAlias = Literal["running", "undoing", "stopping", "ended"]
 """
-Where an invocation is in its life.
+The lifecycle status of an invocation.
 """
 ItemStatus: TypeAlias = Literal[
     "running",
@@ -920,7 +920,7 @@ ItemStatus: TypeAlias = Literal[
     "incident",
 ]
 """
-What has become of an item of an invocation.
+The status of an item of an invocation.
 """
 Lease: TypeAlias = str
 LeaseStatus: TypeAlias = Literal["held", "cancelled", "lost", "completed"]
@@ -940,7 +940,7 @@ class LineResponseAppended(TypedDict):
     """
     line: int
     """
-    The number of the request line, from 1. Blank lines are counted, but get no response.
+    The number of the request line, from 1. Blank lines are counted, but have no response.
     """
     offset: int
     """
@@ -987,7 +987,7 @@ class LineResponseCreated(TypedDict):
     """
     line: int
     """
-    The number of the request line, from 1. Blank lines are counted, but get no response.
+    The number of the request line, from 1. Blank lines are counted, but have no response.
     """
     machine: str
     """
@@ -1031,7 +1031,7 @@ class LineResponseDeferred(TypedDict):
     """
     line: int
     """
-    The number of the request line, from 1. Blank lines are counted, but get no response.
+    The number of the request line, from 1. Blank lines are counted, but have no response.
     """
     outcome: Literal["deferred"]
     revision: int
@@ -1040,7 +1040,7 @@ class LineResponseDeferred(TypedDict):
     """
     sequence: int
     """
-    Numbers the deferred events of the instance, from 0. A wait takes it as `deferred`.
+    Numbers the deferred events of the instance, from 0. Pass it to a wait as `deferred`.
     """
     state: str
     """
@@ -1075,7 +1075,7 @@ class LineResponseIgnored(TypedDict):
     """
     line: int
     """
-    The number of the request line, from 1. Blank lines are counted, but get no response.
+    The number of the request line, from 1. Blank lines are counted, but have no response.
     """
     outcome: Literal["ignored"]
     revision: int
@@ -1194,7 +1194,7 @@ class LineResultDeferred(TypedDict):
     """
     sequence: int
     """
-    Numbers the deferred events of the instance, from 0. A wait takes it as `deferred`.
+    Numbers the deferred events of the instance, from 0. Pass it to a wait as `deferred`.
     """
     state: str
     """
@@ -1479,7 +1479,7 @@ class Migrate(TypedDict):
     """
     dry_run: NotRequired[bool]
     """
-    Only finds out what would happen. This is a read, and starts no job.
+    Only reports what would happen. This is a read, and starts no job.
     """
     force: NotRequired[bool]
     """
@@ -1488,8 +1488,8 @@ class Migrate(TypedDict):
     """
     limit: NotRequired[int | None]
     """
-    The most instances to migrate, at least 1. With it, only unfinished instances are selected.
-    Refused ones do not count.
+    The maximum number of instances to migrate, at least 1. With it, only unfinished instances
+    are selected. Refused ones do not count.
     """
     params: NotRequired[dict[str, Any]]
     """
@@ -1502,7 +1502,7 @@ class Migrate(TypedDict):
     """
     version: NotRequired[int | None]
     """
-    Is rejected with `conflict` unless this is the latest version.
+    A precondition: the request is rejected with `conflict` unless this is the latest version.
     """
     where: NotRequired[str | None]
     """
@@ -1522,7 +1522,7 @@ class MigrationCounts(TypedDict):
     """
     kept: int
     """
-    The open items that go on with the same ids.
+    The open items that continue with the same ids.
     """
     started: int
     """
@@ -1553,7 +1553,7 @@ class OidcClient(TypedDict):
 
     authorization_endpoint: str
     """
-    The URL at which a person signs in. It may have a query, which must be kept.
+    The URL at which a user signs in. It may have a query, which must be kept.
     """
     client_id: str
     """
@@ -1701,7 +1701,7 @@ class OutcomeDeferred(TypedDict):
     """
     sequence: int
     """
-    Numbers the deferred events of the instance, from 0. A wait takes it as `deferred`.
+    Numbers the deferred events of the instance, from 0. Pass it to a wait as `deferred`.
     """
     state: str
     """
@@ -1943,8 +1943,7 @@ class Propose(TypedDict):
     """
     skip_undo: NotRequired[bool]
     """
-    With `force`: proceeds even if effects in the undo log may then be neither kept nor
-    undone.
+    With `force`: proceeds even if this skips the compensation in the undo log.
     """
     to: NotRequired[str | None]
     """
@@ -2082,7 +2081,7 @@ class Renewal(TypedDict):
     """
     progress: NotRequired[Any]
     """
-    Replaces the task's progress, which later attempts get too: any JSON of up to 4 KiB.
+    Replaces the task's progress, which later attempts also receive: any JSON of up to 4 KiB.
     """
 
 
@@ -2094,7 +2093,7 @@ What an operator does with incidents.
 
 class ReplayProgress(TypedDict):
     """
-    How far a node has applied the log with which it has started.
+    The progress of a node's log replay at startup.
     """
 
     applied: int
@@ -2146,7 +2145,7 @@ class ReportComplete(TypedDict):
 
 class ReportRelease(TypedDict):
     """
-    The worker gives the task back, without using up an attempt.
+    The worker returns the task to its queue, without using up an attempt.
     """
 
     action: Literal["release"]
@@ -2162,7 +2161,7 @@ class ReportRelease(TypedDict):
 
 class RetryAllTasks(TypedDict):
     """
-    Starts a bulk job that ends the delays of all tasks that wait for a retry.
+    Starts a bulk job that immediately retries all tasks that are in backoff.
     """
 
     cursor: NotRequired[str | None]
@@ -2171,7 +2170,7 @@ class RetryAllTasks(TypedDict):
     """
     dry_run: NotRequired[bool]
     """
-    Only finds out what would happen. This is a read, and starts no job.
+    Only reports what would happen. This is a read, and starts no job.
     """
     task: NotRequired[str | None]
     """
@@ -2242,7 +2241,7 @@ class SettingValue(TypedDict):
 
 class SignIn(TypedDict):
     """
-    The response to `GET /v1/sign-in`: how people sign in.
+    The response to `GET /v1/sign-in`: the single sign-on (SSO) settings.
     """
 
     oidc: NotRequired[OidcClient | None]
@@ -2250,7 +2249,7 @@ class SignIn(TypedDict):
 
 class SignInTokens(TypedDict):
     """
-    The tokens of a person who has signed in.
+    The tokens of a user who has signed in.
     """
 
     id_token: str
@@ -2669,7 +2668,7 @@ class StreamExtent(TypedDict):
     """
     next_offset: int
     """
-    The offset that the next record will get.
+    The offset of the next record to be appended.
     """
 
 
@@ -2688,7 +2687,7 @@ class TaskCounts(TypedDict):
     """
     ready: int
     """
-    Waiting for a worker, or for room within their limits.
+    Waiting for a worker, or for capacity under their limits.
     """
     running: int
     """
@@ -2735,7 +2734,7 @@ class TaskError(TypedDict):
     """
     message: str
     """
-    An explanation for people.
+    A human-readable explanation.
     """
     stack: NotRequired[str | None]
     """
@@ -2748,7 +2747,7 @@ TaskId: TypeAlias = str
 
 class TaskLimits(TypedDict):
     """
-    Limits on the tasks of a queue, over all workers.
+    Limits on the tasks of a queue, across all workers.
     """
 
     concurrency: NotRequired[ConcurrencyLimit | None]
@@ -3393,7 +3392,7 @@ class WaitOutcomeReached(TypedDict, Generic[StateT, ContextT]):
 
 class WaitOutcomeTimedOut(TypedDict):
     """
-    The time was up first.
+    The wait timed out.
     """
 
     outcome: Literal["timed_out"]
@@ -3405,7 +3404,7 @@ class WaitOutcomeTimedOut(TypedDict):
 
 WaitReason: TypeAlias = Literal["quota", "limit", "suspended", "busy", "invocation"]
 """
-A cause that passes by itself.
+The transient condition that blocks waiting work.
 """
 WasApplied: TypeAlias = Literal["no", "unknown", "yes"]
 """
@@ -3596,7 +3595,8 @@ class BackupStatus(TypedDict):
     """
     has_gap: NotRequired[bool]
     """
-    Whether entries are missing from the archive, and no new base has been uploaded since.
+    Whether entries are missing from the archive, and no new base backup has been uploaded
+    since.
     """
     nodes_without_url: NotRequired[list[NodeId]]
     """
@@ -3610,7 +3610,7 @@ class BackupStatus(TypedDict):
     restorable_until_ms: NotRequired[int | None]
     """
     The newest moment whose state can be restored, in milliseconds since the Unix epoch. Absent
-    until the first base is complete, and if the archive has vanished or is forked.
+    until the first base backup is complete, and if the archive has vanished or is forked.
     """
     unread_bytes: NotRequired[int]
     """
@@ -3618,7 +3618,7 @@ class BackupStatus(TypedDict):
     """
     unsent_bytes: NotRequired[int]
     """
-    How many bytes of a new base remain to be uploaded.
+    How many bytes of a new base backup remain to be uploaded.
     """
 
 
@@ -3656,7 +3656,7 @@ class BatchResponseLineCreated(TypedDict):
     """
     line: int
     """
-    The number of the request line, from 1. Blank lines are counted, but get no response.
+    The number of the request line, from 1. Blank lines are counted, but have no response.
     """
     machine: str
     """
@@ -3700,7 +3700,7 @@ class BatchResponseLineDeferred(TypedDict):
     """
     line: int
     """
-    The number of the request line, from 1. Blank lines are counted, but get no response.
+    The number of the request line, from 1. Blank lines are counted, but have no response.
     """
     outcome: Literal["deferred"]
     revision: int
@@ -3709,7 +3709,7 @@ class BatchResponseLineDeferred(TypedDict):
     """
     sequence: int
     """
-    Numbers the deferred events of the instance, from 0. A wait takes it as `deferred`.
+    Numbers the deferred events of the instance, from 0. Pass it to a wait as `deferred`.
     """
     state: str
     """
@@ -3758,7 +3758,7 @@ class BatchResponseLineError(TypedDict):
     hint_code: NotRequired[HintCode | None]
     line: int
     """
-    The number of the request line, from 1. Blank lines are counted, but get no response.
+    The number of the request line, from 1. Blank lines are counted, but have no response.
     """
     location: NotRequired[Location | None]
 
@@ -3782,7 +3782,7 @@ class BatchResponseLineIgnored(TypedDict):
     """
     line: int
     """
-    The number of the request line, from 1. Blank lines are counted, but get no response.
+    The number of the request line, from 1. Blank lines are counted, but have no response.
     """
     outcome: Literal["ignored"]
     revision: int
@@ -3827,7 +3827,7 @@ class BatchResponseLineRejected(TypedDict):
     """
     line: int
     """
-    The number of the request line, from 1. Blank lines are counted, but get no response.
+    The number of the request line, from 1. Blank lines are counted, but have no response.
     """
     outcome: Literal["rejected"]
     revision: NotRequired[int | None]
@@ -4070,7 +4070,7 @@ class Deferred(TypedDict):
     """
     sequence: int
     """
-    Numbers the deferred events of the instance, from 0. A wait takes it as `deferred`.
+    Numbers the deferred events of the instance, from 0. Pass it to a wait as `deferred`.
     """
     state: str
     """
@@ -4269,7 +4269,7 @@ class Deployment(TypedDict):
     """
     breaks: list[DeploymentFinding]
     """
-    What will fail; at most 100. Without `force`, a deployment that has any is refused.
+    The breaking changes; at most 100. Without `force`, a deployment that has any is refused.
     """
     index: NotRequired[int | None]
     """
@@ -4281,7 +4281,7 @@ class Deployment(TypedDict):
     """
     notes: list[DeploymentFinding]
     """
-    What is worth knowing, such as a field that old receivers will not get; at most 100.
+    Informational notes, such as a field that old receivers will not receive; at most 100.
     """
     term: NotRequired[int | None]
     """
@@ -4319,8 +4319,8 @@ class ElectionList(TypedDict):
 
     elections: list[Election]
     """
-    Up to 100 elections, newest first. The nodes keep them in memory and tell each other, so
-    they are lost only if all nodes stop.
+    Up to 100 elections, newest first. The nodes keep them in memory and share them with each
+    other, so they are lost only if all nodes stop.
     """
 
 
@@ -4416,7 +4416,7 @@ class EventCommitted(_From, Generic[StateT, ContextT]):
     """
     error_code: NotRequired[str | None]
     """
-    In a rejection by a guard that has an `error`, the code of that; otherwise absent.
+    In a rejection by a guard that has an `error`, that error's code; otherwise absent.
     """
     event: str
     """
@@ -4439,7 +4439,7 @@ class EventCommitted(_From, Generic[StateT, ContextT]):
     outcome: Literal["committed"]
     position: Position
     """
-    The position of the event. A reader that sends it as `from` gets the events after it.
+    The position of the event. A reader that sends it as `from` receives the events after it.
     """
     request_id: NotRequired[str | None]
     """
@@ -4514,7 +4514,7 @@ class EventCreated(TypedDict, Generic[StateT, ContextT]):
     """
     error_code: NotRequired[str | None]
     """
-    In a rejection by a guard that has an `error`, the code of that; otherwise absent.
+    In a rejection by a guard that has an `error`, that error's code; otherwise absent.
     """
     id: str
     """
@@ -4531,7 +4531,7 @@ class EventCreated(TypedDict, Generic[StateT, ContextT]):
     outcome: Literal["created"]
     position: Position
     """
-    The position of the event. A reader that sends it as `from` gets the events after it.
+    The position of the event. A reader that sends it as `from` receives the events after it.
     """
     request_id: NotRequired[str | None]
     """
@@ -4606,7 +4606,7 @@ class EventDefined(TypedDict):
     """
     error_code: NotRequired[str | None]
     """
-    In a rejection by a guard that has an `error`, the code of that; otherwise absent.
+    In a rejection by a guard that has an `error`, that error's code; otherwise absent.
     """
     id: NotRequired[str | None]
     """
@@ -4623,7 +4623,7 @@ class EventDefined(TypedDict):
     outcome: Literal["defined"]
     position: Position
     """
-    The position of the event. A reader that sends it as `from` gets the events after it.
+    The position of the event. A reader that sends it as `from` receives the events after it.
     """
     request_id: NotRequired[str | None]
     """
@@ -4694,7 +4694,7 @@ class EventDeleted(_MaybeFrom, Generic[StateT, ContextT]):
     """
     error_code: NotRequired[str | None]
     """
-    In a rejection by a guard that has an `error`, the code of that; otherwise absent.
+    In a rejection by a guard that has an `error`, that error's code; otherwise absent.
     """
     id: NotRequired[str | None]
     """
@@ -4711,7 +4711,7 @@ class EventDeleted(_MaybeFrom, Generic[StateT, ContextT]):
     outcome: Literal["deleted"]
     position: Position
     """
-    The position of the event. A reader that sends it as `from` gets the events after it.
+    The position of the event. A reader that sends it as `from` receives the events after it.
     """
     purged: NotRequired[bool]
     """
@@ -4787,7 +4787,7 @@ class EventForced(_From, Generic[StateT, ContextT]):
     """
     error_code: NotRequired[str | None]
     """
-    In a rejection by a guard that has an `error`, the code of that; otherwise absent.
+    In a rejection by a guard that has an `error`, that error's code; otherwise absent.
     """
     id: str
     """
@@ -4804,7 +4804,7 @@ class EventForced(_From, Generic[StateT, ContextT]):
     outcome: Literal["forced"]
     position: Position
     """
-    The position of the event. A reader that sends it as `from` gets the events after it.
+    The position of the event. A reader that sends it as `from` receives the events after it.
     """
     request_id: NotRequired[str | None]
     """
@@ -4887,7 +4887,7 @@ class EventIncident(TypedDict, Generic[StateT, ContextT]):
     """
     error_code: NotRequired[str | None]
     """
-    In a rejection by a guard that has an `error`, the code of that; otherwise absent.
+    In a rejection by a guard that has an `error`, that error's code; otherwise absent.
     """
     id: str
     """
@@ -4912,7 +4912,7 @@ class EventIncident(TypedDict, Generic[StateT, ContextT]):
     outcome: Literal["incident"]
     position: Position
     """
-    The position of the event. A reader that sends it as `from` gets the events after it.
+    The position of the event. A reader that sends it as `from` receives the events after it.
     """
     request_id: NotRequired[str | None]
     """
@@ -4987,7 +4987,7 @@ class EventMigrated(TypedDict, Generic[StateT, ContextT]):
     """
     error_code: NotRequired[str | None]
     """
-    In a rejection by a guard that has an `error`, the code of that; otherwise absent.
+    In a rejection by a guard that has an `error`, that error's code; otherwise absent.
     """
     id: str
     """
@@ -5004,7 +5004,7 @@ class EventMigrated(TypedDict, Generic[StateT, ContextT]):
     outcome: Literal["migrated"]
     position: Position
     """
-    The position of the event. A reader that sends it as `from` gets the events after it.
+    The position of the event. A reader that sends it as `from` receives the events after it.
     """
     request_id: NotRequired[str | None]
     """
@@ -5083,7 +5083,7 @@ class EventRejected(TypedDict, Generic[StateT, ContextT]):
     """
     error_code: NotRequired[str | None]
     """
-    In a rejection by a guard that has an `error`, the code of that; otherwise absent.
+    In a rejection by a guard that has an `error`, that error's code; otherwise absent.
     """
     event: NotRequired[str | None]
     """
@@ -5104,7 +5104,7 @@ class EventRejected(TypedDict, Generic[StateT, ContextT]):
     outcome: Literal["rejected"]
     position: Position
     """
-    The position of the event. A reader that sends it as `from` gets the events after it.
+    The position of the event. A reader that sends it as `from` receives the events after it.
     """
     request_id: NotRequired[str | None]
     """
@@ -5183,7 +5183,7 @@ class EventTimedOut(_From, Generic[StateT, ContextT]):
     """
     error_code: NotRequired[str | None]
     """
-    In a rejection by a guard that has an `error`, the code of that; otherwise absent.
+    In a rejection by a guard that has an `error`, that error's code; otherwise absent.
     """
     id: str
     """
@@ -5200,7 +5200,7 @@ class EventTimedOut(_From, Generic[StateT, ContextT]):
     outcome: Literal["timed_out"]
     position: Position
     """
-    The position of the event. A reader that sends it as `from` gets the events after it.
+    The position of the event. A reader that sends it as `from` receives the events after it.
     """
     request_id: NotRequired[str | None]
     """
@@ -5396,7 +5396,7 @@ class HistoryRecordCreated(TypedDict):
     """
     error_code: NotRequired[str | None]
     """
-    In a rejection by a guard that has an `error`, the code of that; otherwise absent.
+    In a rejection by a guard that has an `error`, that error's code; otherwise absent.
     """
     index: int
     """
@@ -5471,7 +5471,7 @@ class HistoryRecordDefined(TypedDict):
     """
     error_code: NotRequired[str | None]
     """
-    In a rejection by a guard that has an `error`, the code of that; otherwise absent.
+    In a rejection by a guard that has an `error`, that error's code; otherwise absent.
     """
     index: int
     """
@@ -5604,7 +5604,7 @@ class HistoryRecordIncident(TypedDict):
     """
     error_code: NotRequired[str | None]
     """
-    In a rejection by a guard that has an `error`, the code of that; otherwise absent.
+    In a rejection by a guard that has an `error`, that error's code; otherwise absent.
     """
     incident: int
     """
@@ -5687,7 +5687,7 @@ class HistoryRecordMigrated(TypedDict):
     """
     error_code: NotRequired[str | None]
     """
-    In a rejection by a guard that has an `error`, the code of that; otherwise absent.
+    In a rejection by a guard that has an `error`, that error's code; otherwise absent.
     """
     index: int
     """
@@ -5766,7 +5766,7 @@ class HistoryRecordRejected(TypedDict):
     """
     error_code: NotRequired[str | None]
     """
-    In a rejection by a guard that has an `error`, the code of that; otherwise absent.
+    In a rejection by a guard that has an `error`, that error's code; otherwise absent.
     """
     event: NotRequired[str | None]
     """
@@ -6119,7 +6119,7 @@ class Invocation(TypedDict):
     """
     status: InvocationStatus
     """
-    Where it is in its life.
+    Its lifecycle status.
     """
     task: NotRequired[str | None]
     """
@@ -6163,7 +6163,7 @@ class InvocationItem(TypedDict):
     """
     status: ItemStatus
     """
-    What has become of it.
+    Its status.
     """
     task: NotRequired[str | None]
     """
@@ -6281,7 +6281,7 @@ class LineResponseError(TypedDict):
     hint_code: NotRequired[HintCode | None]
     line: int
     """
-    The number of the request line, from 1. Blank lines are counted, but get no response.
+    The number of the request line, from 1. Blank lines are counted, but have no response.
     """
     location: NotRequired[Location | None]
 
@@ -6310,7 +6310,7 @@ class LineResponseRejected(TypedDict):
     """
     line: int
     """
-    The number of the request line, from 1. Blank lines are counted, but get no response.
+    The number of the request line, from 1. Blank lines are counted, but have no response.
     """
     outcome: Literal["rejected"]
     revision: NotRequired[int | None]
@@ -6446,7 +6446,7 @@ class ListPage(TypedDict, Generic[StateT, ContextT]):
 
 class LongWait(TypedDict):
     """
-    Work that has waited for long.
+    Work that has waited for a long time.
     """
 
     instance: str
@@ -6490,7 +6490,7 @@ class MachineIncidents(TypedDict):
     """
     waiting: int
     """
-    The number of its pieces of waiting work.
+    The number of its waiting work items.
     """
 
 
@@ -6575,7 +6575,7 @@ class MigrationRefusal(TypedDict):
     """
     detail: str
     """
-    The reason, for people.
+    A human-readable reason.
     """
     id: str
     """
@@ -6659,7 +6659,8 @@ class NodeStorage(TypedDict):
     """
     snapshot_needs_bytes: NotRequired[int | None]
     """
-    Present while the node needs a snapshot that does not fit: the free bytes that it takes.
+    Present while the node lacks the disk space for a snapshot that it needs: the bytes
+    required.
     """
     total_bytes: int
     """
@@ -6872,7 +6873,7 @@ class ProposalResponseDeferred(TypedDict):
     """
     sequence: int
     """
-    Numbers the deferred events of the instance, from 0. A wait takes it as `deferred`.
+    Numbers the deferred events of the instance, from 0. Pass it to a wait as `deferred`.
     """
     state: str
     """
@@ -7105,7 +7106,7 @@ class RenewalResult(TypedDict):
     """
     status: LeaseStatus
     """
-    Whether the handler should go on.
+    Whether the handler should continue.
     """
 
 
@@ -7135,7 +7136,7 @@ class RepairIncidents(TypedDict):
     """
     dry_run: NotRequired[bool]
     """
-    Only finds out what would happen. This is a read, and starts no job.
+    Only reports what would happen. This is a read, and starts no job.
     """
     filter: NotRequired[IncidentFilter | None]
     ids: NotRequired[list[int]]
@@ -7153,14 +7154,14 @@ class RepairIncidents(TypedDict):
     """
     rerun: NotRequired[bool]
     """
-    For `retry`, whether to repeat work that has been done: to run a handler again whose output does
-    not fit, or to replace a deleted child.
+    For `retry`, whether to repeat work that has been done: to run a handler again whose output
+    is invalid, or to replace a deleted child.
     """
 
 
 class ReportResult(TypedDict):
     """
-    What became of one report.
+    The result of one report.
     """
 
     error: NotRequired[TaskError | None]
@@ -7238,7 +7239,7 @@ class Simulate(TypedDict):
 
 class SkippedTask(TypedDict):
     """
-    A task that did not wait for a retry.
+    A task that was not waiting for a retry.
     """
 
     id: TaskId
@@ -7379,7 +7380,8 @@ class Task(TypedDict):
     """
     suspect: NotRequired[bool]
     """
-    Whether a worker has gone silent while it held the task. A worker gets one suspect at a time.
+    Whether a worker stopped responding while it held the task, which may have crashed it. A
+    worker receives only one such task at a time.
     """
     task: str
     """
@@ -7471,13 +7473,13 @@ class TasksRetried(TypedDict):
     """
     skipped: list[SkippedTask]
     """
-    Those of the `ids` that did not wait for a retry.
+    Those of the `ids` that were not waiting for a retry.
     """
 
 
 class WaitOutcomeIncident(TypedDict, Generic[StateT, ContextT]):
     """
-    The instance or one of its descendants has an incident, so it may not go on without an
+    The instance or one of its descendants has an incident, so it may not proceed without an
     operator.
     """
 
@@ -7494,12 +7496,12 @@ class WaitOutcomeIncident(TypedDict, Generic[StateT, ContextT]):
 
 class WaitingWork(TypedDict):
     """
-    Work that goes on by itself once its cause has passed.
+    Work that is blocked by a transient condition, and resumes automatically.
     """
 
     held: int
     """
-    The number of later messages between the same two instances that wait behind it.
+    The number of later messages between the same two instances that are queued behind it.
     """
     instance: str
     """
@@ -7515,7 +7517,7 @@ class WaitingWork(TypedDict):
     """
     message: str
     """
-    The reason with its details, for people.
+    A human-readable reason, with details.
     """
     name: str
     """
@@ -7576,7 +7578,7 @@ class Append(TypedDict):
 
 class BatchEnd(TypedDict):
     """
-    The last line of a batch response. A response without it was cut, and the lines without a
+    The last line of a batch response. A response without it was truncated, and the lines without a
     response may have been applied.
     """
 
@@ -7593,7 +7595,7 @@ class BatchEnd(TypedDict):
 
 class BatchResponseLineEnd(TypedDict):
     """
-    The last line of a batch response. A response without it was cut, and the lines without a
+    The last line of a batch response. A response without it was truncated, and the lines without a
     response may have been applied.
     """
 
@@ -7610,8 +7612,8 @@ class BatchResponseLineEnd(TypedDict):
 
 class BulkJob(TypedDict):
     """
-    An operation on many instances, incidents or tasks of one machine, which the cluster runs by
-    itself. The result of a dry run has the same form.
+    An operation on many instances, incidents or tasks of one machine, which the cluster runs in the
+    background. The result of a dry run has the same form.
     """
 
     action: str
@@ -8138,7 +8140,7 @@ class Member(TypedDict):
     """
     stalled: NotRequired[str | None]
     """
-    The stage of the node that has work and makes no progress: `log`, `apply` or `checkpoint`.
+    The stage of the node that is stalled: `log`, `apply` or `checkpoint`.
     """
     storage: NotRequired[NodeStorage | None]
     store_damaged: NotRequired[bool]
@@ -8186,7 +8188,7 @@ class Mutation(TypedDict):
     context: NotRequired[Mapping[str, Any]]
     """
     Only for creating an instance: initial values for the fields of the instance (its context).
-    Omitted fields get their defaults.
+    Omitted fields use their defaults.
     """
     create: NotRequired[bool]
     """
@@ -8213,7 +8215,8 @@ class Mutation(TypedDict):
     expect: NotRequired[Expect | None]
     generate_id: NotRequired[bool]
     """
-    Batches only: for a creation without `id`, has the server choose one, as for a single creation.
+    Batches only: for a creation without `id`, makes the server choose one, as for a single
+    creation.
     """
     id: NotRequired[str]
     """
@@ -8325,8 +8328,8 @@ class ReadResult(TypedDict):
     instance: NotRequired[Instance | None]
     unprocessed: NotRequired[bool]
     """
-    The reads before this one have used up the request, so send this one again. The first read
-    of a request is always processed.
+    The earlier reads have exhausted the request's budget, so retry this one. The first read of
+    a request is always processed.
     """
 
 
@@ -8382,7 +8385,7 @@ class Simulated(TypedDict):
     instance: NotRequired[Instance | None]
     others: NotRequired[list[Instance]]
     """
-    Its children, and all other instances that have come to exist: at most 100 of each machine.
+    Its children, and all other instances that were created: at most 100 of each machine.
     """
     records: list[HistoryRecord]
     """
@@ -8390,7 +8393,7 @@ class Simulated(TypedDict):
     """
     rejections: list[StepRejection]
     """
-    The rejected steps. The simulation goes on after them.
+    The rejected steps. The simulation continues after them.
     """
     streams: NotRequired[dict[str, list[StreamRecord]]]
     """
@@ -8422,11 +8425,11 @@ class StreamPage(TypedDict, Generic[ItemT]):
     """
     more: bool
     """
-    Whether further records can be read at once.
+    Whether further records can be read immediately.
     """
     next_offset: int
     """
-    The offset that the next record of the stream will get.
+    The offset of the next record to be appended to the stream.
     """
     records: list[StreamRecord[ItemT]]
     """
@@ -8493,7 +8496,8 @@ class WaitUpdate(TypedDict):
 
     complete: NotRequired[bool]
     """
-    Set on the last line, unless that is an error: the time is up, or all waits have ended.
+    Set on the last line, unless that is an error: the request has timed out, or all waits have
+    ended.
     """
     error: NotRequired[Problem | None]
     index: NotRequired[int | None]
@@ -8515,7 +8519,7 @@ class WaitingList(TypedDict):
     """
     total: int
     """
-    The number of all waiting work of the machine.
+    The total number of waiting work items of the machine.
     """
     waiting: list[WaitingWork]
     """
@@ -8543,7 +8547,7 @@ class WorkProblems(TypedDict):
     """
     waiting: int
     """
-    The number of its pieces of waiting work, however long they have waited.
+    The number of its waiting work items, however long they have waited.
     """
 
 
@@ -8590,7 +8594,7 @@ class ClusterStatus(TypedDict):
     log_time_offset_ms: NotRequired[int | None]
     """
     How far log time is ahead of the wall clocks of a quorum, in milliseconds. Negative if the
-    clocks have leapt ahead and log time has not followed. Absent if the two agree, or if the
+    clocks have jumped ahead and log time has not followed. Absent if the two agree, or if the
     leader did not respond.
     """
     members: list[Member]
@@ -8606,7 +8610,7 @@ class ClusterStatus(TypedDict):
     sign_in_failure: NotRequired[str | None]
     """
     Why the reporting node cannot fetch the keys of its OpenID provider, and what that means for
-    people; absent if it can, or has no provider.
+    users; absent if it can, or has no provider.
     """
     storage: NotRequired[StorageUsage | None]
     suspended_machines: NotRequired[list[str]]
@@ -8654,8 +8658,8 @@ class HistoryPage(TypedDict):
     """
     oldest_revision: int
     """
-    The oldest revision that is still kept. A request with an older revision in `?from=` gets
-    the error `compacted`.
+    The oldest revision that is still kept. A request with an older revision in `?from=` fails
+    with `compacted`.
     """
     records: list[HistoryRecord]
     """
@@ -8680,8 +8684,8 @@ class Poll(TypedDict):
     """
     max: NotRequired[int | None]
     """
-    The most tasks to lease, from 1 (the default) to 1,000. The response may have fewer, even if
-    more are ready.
+    The maximum number of tasks to lease, from 1 (the default) to 1,000. The response may have
+    fewer, even if more are ready.
     """
     reports: NotRequired[list[Report]]
     """
@@ -8689,8 +8693,8 @@ class Poll(TypedDict):
     """
     tasks: list[str]
     """
-    The names of the tasks that the worker handles, 1 to 256. They take turns. The machine must
-    have at least one of them.
+    The names of the tasks that the worker handles, 1 to 256. They are served round-robin. The
+    machine must have at least one of them.
     """
     worker: str
     """

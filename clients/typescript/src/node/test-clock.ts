@@ -6,16 +6,16 @@ import { refuseUnknown } from "../util.js";
 /** The options of `advance` and `advanceTo`. */
 export interface AdvanceOptions {
   /**
-   * Whether the clock stands still while a task is running or could start, as it does by default.
-   * Turn that off to test a handler that is slow, or a worker that is missing.
+   * Whether the clock stops while a task is running or could start, as it does by default. Turn
+   * that off to test a handler that is slow, or a worker that is missing.
    */
   waitForTasks?: boolean | undefined;
-  /** How much real time the work at any one moment may take. Defaults to a minute. */
+  /** The real-time limit for the work that is due at any one instant. Defaults to a minute. */
   timeoutMs?: number | undefined;
 }
 
 /**
- * The clock of `startServer({ testClock })`, or of `quorate dev --test-clock`. It stands still until
+ * The clock of `startServer({ testClock })`, or of `quorate dev --test-clock`. It is frozen until
  * it is advanced. Leases and the `timeout` of tasks stay on real time.
  *
  * On any other server, the methods fail with the code `refused`.
@@ -42,7 +42,7 @@ export class TestClock {
    * Moves the clock forward to `time`. Each timer on the way fires at its own time, and workers
    * finish what is due before the clock moves on and the call returns.
    *
-   * Throws if `time` has passed, or if some work holds up the clock for `timeoutMs`.
+   * Throws if `time` is in the past, or if some work blocks the clock for `timeoutMs`.
    */
   async advanceTo(time: Date, options: AdvanceOptions = {}): Promise<void> {
     const { waitForTasks = true, timeoutMs = 60_000, ...rest } = options;

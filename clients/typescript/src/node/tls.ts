@@ -49,7 +49,7 @@ function load(directory: string) {
     const hasIdentity = ["tls.crt", "tls.key"].some((name) => existsSync(join(directory, name)));
     const identity = hasIdentity ? { cert: read("tls.crt"), key: read("tls.key") } : {};
     const files = { ca: read("ca.crt"), ...identity };
-    // Node takes an empty file for none at all, and ignores a CA that it cannot parse.
+    // Node treats an empty file as absent, and ignores a CA that it cannot parse.
     if (Object.values(files).includes("")) throw new Error("a file is empty");
     new X509Certificate(files.ca);
     createSecureContext(files);

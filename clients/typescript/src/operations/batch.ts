@@ -19,13 +19,13 @@ import { byteLength, newKey, parseObject, type Reviver, randomId, toJson } from 
 
 const MAX_BATCH_LEN = 1000;
 /**
- * A node reads a batch in full before it responds. This size passes nginx's default limit, and
+ * A node reads a batch in full before it responds. This size is within nginx's default limit, and
  * uploads in time on a slow link.
  */
 export const MAX_BATCH_BYTES = 256 << 10;
-/** Room for what `toLine` adds. */
+/** The bytes reserved for what `toLine` adds. */
 const LINE_OVERHEAD_BYTES = 24;
-/** The most bytes that a key, or a number in a session, adds to a line. */
+/** The maximum number of bytes that a key, or a number in a session, adds to a line. */
 const REQUEST_ID_BYTES = 80;
 
 /** The request of a batch, without its body. */
@@ -44,7 +44,7 @@ export function toLine(json: string, since: number): string {
   return `${json.slice(0, -1)},"age_ms":${ageMs}}\n`;
 }
 
-/** The most bytes that the line of a mutation can have. */
+/** The maximum number of bytes that the line of a mutation can have. */
 export function lineBytes(json: string): number {
   return byteLength(json) + LINE_OVERHEAD_BYTES;
 }
@@ -188,7 +188,10 @@ export function fitting(lines: readonly { bytes: number }[], maxBytes = MAX_BATC
   return count;
 }
 
-/** Gets one response to `lines`, and records their results. Returns an error that ends the call. */
+/**
+ * Waits for one response to `lines`, and records their results. Returns an error that ends the
+ * call.
+ */
 async function exchange(transport: Transport, call: Call, lines: readonly BatchLine[]) {
   const compose = () => {
     const since = Math.min(call.since, call.unknownSince);

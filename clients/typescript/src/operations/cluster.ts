@@ -23,8 +23,8 @@ export class Cluster extends GeneratedCluster {
   }
 
   /**
-   * Moves that clock towards `to_ms` for about half a second, and returns how far it has got.
-   * `TestClock` in `quorate/testing` repeats this until it is there.
+   * Moves that clock towards `to_ms` for about half a second, and returns the time reached.
+   * `TestClock` in `quorate/testing` repeats this until the clock reaches `to_ms`.
    */
   async advanceTestClock(
     options: CallOptions & Schemas["AdvanceTestClock"],

@@ -21,7 +21,7 @@ export type RepairOptions = JobOptions &
  * it has ended. An incident that cannot be repaired does not make them throw: check `failed`.
  */
 export class Incidents extends GeneratedIncidents {
-  /** Yields the matching incidents of a machine, oldest first, and fetches pages as needed. */
+  /** Yields the matching incidents of a machine, oldest first, with automatic pagination. */
   async *list(
     machine: MachineRef,
     { pageSize, ...rest }: IncidentListOptions = {},
@@ -42,7 +42,9 @@ export class Incidents extends GeneratedIncidents {
     return this.api.get<Schemas["IncidentList"]>(url, rest, { limit: pageSize });
   }
 
-  /** Yields the work of a machine that goes on by itself once its `reason` passes, oldest first. */
+  /**
+   * Yields the work that resumes automatically once its transient `reason` clears, oldest first.
+   */
   async *waiting(
     machine: MachineRef,
     options: ReadOptions = {},
@@ -54,7 +56,7 @@ export class Incidents extends GeneratedIncidents {
   }
 
   /**
-   * Tries the work again. A task gets a fresh set of attempts. Work that has been done is repeated
+   * Retries the work. A task receives a fresh set of attempts. Work that has been done is repeated
    * only with `rerun`, and only `input` changes the input of a task or a child.
    *
    * @example
@@ -75,7 +77,7 @@ export class Incidents extends GeneratedIncidents {
     return this.#repair(machine, "resolve", options);
   }
 
-  /** Gives the work up, except where an instance would then wait for ever. */
+  /** Discards the work, unless an instance would then wait forever. */
   async discard(machine: MachineRef, options: RepairOptions): Promise<BulkJob> {
     return this.#repair(machine, "discard", options);
   }

@@ -21,7 +21,7 @@ export interface JobWaitOptions extends CallOptions {
  * `status` of the result.
  */
 export interface JobOptions extends WriteOptions, JobWaitOptions {
-  /** Only finds out what would happen. */
+  /** Only reports what would happen. */
   dry_run?: boolean | undefined;
   /** With `false`, returns as soon as the job has started. */
   wait?: boolean | undefined;

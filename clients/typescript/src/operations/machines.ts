@@ -40,7 +40,7 @@ export class Machines extends GeneratedMachines {
 
   /**
    * Deletes a machine. Throws `ConflictError` if it has instances. Without `force`, it also throws
-   * if another machine names it, or its messages are on their way.
+   * if another machine refers to it, or its messages are still in flight.
    */
   async delete(machine: MachineRef, options: WriteOptions & { force?: boolean } = {}) {
     return this.api.delete<Schemas["Deletion_DeletedMachine"]>(

@@ -18,7 +18,7 @@ interface StreamStart extends ReadOptions {
 
 /** The options of `readStreamPage`. */
 export interface StreamPageOptions extends StreamStart {
-  /** The most records to return, from 1 to 1,000. */
+  /** The maximum number of records to return, from 1 to 1,000. */
   limit?: number | undefined;
   /** How long to wait for a record or the end, in milliseconds. Defaults to 0. */
   waitMs?: number | undefined;
@@ -41,10 +41,10 @@ export function readPage<Item>(transport: Transport, url: string, options: Strea
 }
 
 /**
- * Yields each record of a stream once and in order. It needs no closing.
+ * Yields each record of a stream once and in order. It does not need to be closed.
  *
- * Iteration throws the errors of `readStreamPage`. After an `UnavailableError` or a `break`, another
- * loop over the same reader goes on with the next record.
+ * Iteration throws the errors of `readStreamPage`. After an `UnavailableError` or a `break`,
+ * another loop over the same reader continues with the next record.
  */
 export class StreamReader<Item = unknown> implements AsyncIterableIterator<StreamRecord<Item>> {
   readonly #transport: Transport;
@@ -60,7 +60,7 @@ export class StreamReader<Item = unknown> implements AsyncIterableIterator<Strea
     this.#options = options;
   }
 
-  /** Pass this as `after` to go on with the next record. It is set once a page is read. */
+  /** Pass this as `after` to resume at the next record. It is set once a page is read. */
   get cursor(): string | undefined {
     if (!this.#page) return this.#options.after;
     const { cursor, records } = this.#page;
@@ -82,7 +82,7 @@ export class StreamReader<Item = unknown> implements AsyncIterableIterator<Strea
       if (page && (page.end || !(this.#options.follow || page.more))) {
         return { done: true, value: undefined };
       }
-      // Concurrent calls share a page, or each would get the same records.
+      // Concurrent calls share a page, or each would receive the same records.
       this.#fetching ??= this.#fetch().finally(() => {
         this.#fetching = undefined;
       });
@@ -97,7 +97,7 @@ export class StreamReader<Item = unknown> implements AsyncIterableIterator<Strea
   async #fetch(): Promise<void> {
     const { follow, pageSize = 1000, ...rest } = this.#options;
     const start = this.#page && { from: undefined, after: this.#page.cursor };
-    // Get a cursor first: the retry of a long poll could reach a new instance with this id.
+    // Fetch a cursor first: the retry of a long poll could reach a new instance with this id.
     const waitMs = follow && this.#page ? FOLLOW_WAIT_MS : 0;
     const options = { ...rest, ...start, limit: pageSize, waitMs };
     this.#page = await readPage<Item>(this.#transport, this.#url, options);

@@ -98,7 +98,7 @@ export class Tasks extends GeneratedTasks {
     return response.leases;
   }
 
-  /** Yields the open tasks of a machine without their inputs, and fetches pages as needed. */
+  /** Yields the open tasks of a machine without their inputs, with automatic pagination. */
   async *list(
     machine: MachineRef,
     options: ReadOptions & {
@@ -131,7 +131,9 @@ export class Tasks extends GeneratedTasks {
     await this.api.write("PATCH", path`/v1/machines/${machine}/task-queues/${task}`, options);
   }
 
-  /** Starts a bulk job that runs all tasks now that wait for a retry, and waits until it has ended. */
+  /**
+   * Starts a bulk job that immediately retries all tasks in backoff, and waits until it has ended.
+   */
   async retryAll(
     machine: MachineRef,
     options: JobOptions & Pick<Schemas["RetryAllTasks"], "task"> = {},

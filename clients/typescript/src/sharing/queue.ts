@@ -25,7 +25,9 @@ const MAX_CALLS_PER_REQUEST = 128;
 const MAX_UNSPLIT_CALLS = 32;
 export const MAX_QUEUED_BYTES = 64 << 20;
 
-/** What a response says about one call. It has no field if the call must be sent again at once. */
+/**
+ * What a response says about one call. It has no field if the call must be sent again immediately.
+ */
 export interface Answer {
   value?: object | undefined;
   error?: ErrorFields | undefined;
@@ -86,7 +88,7 @@ export class QueuedCall {
 
 /**
  * Calls that stay together for one round of attempts. They then back off outside of it, so that
- * they do not hold up other calls, and return to the queue.
+ * they do not block other calls, and return to the queue.
  */
 class Flight {
   /** The attempts that the calls have in common. */
@@ -149,7 +151,7 @@ export class CallQueue {
     return call.result;
   }
 
-  /** Sends calls at once, in a request of their own. */
+  /** Sends calls immediately, in a request of their own. */
   sendTogether(encoded: readonly EncodedCall[]): Promise<unknown>[] {
     const calls = encoded.map((call) => this.#begin(call));
     this.#launch(calls);
@@ -193,7 +195,7 @@ export class CallQueue {
     return Math.min(share, MAX_CALLS_PER_REQUEST);
   }
 
-  /** How much of `#waiting` goes into the next request, and whether that can take no more. */
+  /** How much of `#waiting` goes into the next request, and whether that is full. */
   #peek(maxCalls: number): { length: number; isFull: boolean } {
     let length = 0;
     let calls = 0;
@@ -313,7 +315,7 @@ export class CallQueue {
     this.#enqueue(call);
   }
 
-  /** Takes a call out of its flight, with what has happened to it there. */
+  /** Removes a call from its flight, with what has happened to it there. */
   #leaveFlight(call: QueuedCall): void {
     const { flight } = call;
     if (!flight) return;

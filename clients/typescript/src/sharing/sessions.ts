@@ -72,7 +72,7 @@ export class Sessions {
     const use = () => {
       this.#session = session;
     };
-    // After an error the writes keep their keys, and the next second brings another attempt.
+    // After an error, the writes keep their keys, and the client retries in a second.
     this.#api.send(request, { timeoutMs: OPEN_TIMEOUT_MS }).then(use, () => {});
   }
 }

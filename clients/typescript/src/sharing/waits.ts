@@ -1,9 +1,9 @@
 // Waits, which share `POST /v1/waits`.
 //
 // A wait cannot be added to an open request, so there are lanes whose requests differ in length. A
-// free lane takes all waits that no longer lane has. A new wait is thus observed almost at once,
-// and moves on to the longer lanes as they become free. Two lanes may have it for a moment; the
-// first answer wins.
+// free lane collects all waits that no longer lane has. A new wait is thus observed almost
+// immediately, and moves on to the longer lanes as they become free. Two lanes may have it for a
+// moment; the first answer wins.
 
 import {
   type ErrorFields,
@@ -36,9 +36,9 @@ import { MAX_QUEUED_BYTES } from "./queue.js";
 const LANE_DURATIONS_MS = [5000, 300, 20];
 /** How long a response may be silent beyond its duration. */
 const SILENCE_MS = 1000;
-/** How long a request without waits gets to end by itself, which saves its connection. */
+/** How long a request without waits has to end by itself, which saves its connection. */
 const LINGER_MS = 100;
-/** Room for a position as `from`, and for the text around the list. */
+/** The bytes reserved for a position as `from`, and for the text around the list. */
 const OVERHEAD_BYTES = 80;
 
 type Outcome = Schemas["WaitOutcome"];
@@ -59,7 +59,7 @@ interface Lane {
   readonly durationMs: number;
   /** The lane is free if it has none. */
   readonly requests: Set<WaitRequest>;
-  /** The waits that it takes when it is free. */
+  /** The waits that it collects when it is free. */
   readonly candidates: Set<Wait>;
 }
 
@@ -308,7 +308,7 @@ class WaitRequest {
     else this.#lingerTimer = after(LINGER_MS, () => this.#abandoned.abort());
   }
 
-  /** Gets one response, and follows it to its end. */
+  /** Waits for one response, and follows it to its end. */
   async #exchange(): Promise<void> {
     const { transport } = this.#shared;
     const ends = Array.from(this.#waits, (wait) => (wait.isBehind ? NEVER : wait.until));

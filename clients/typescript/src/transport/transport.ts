@@ -105,7 +105,9 @@ export class Call {
     }
   }
 
-  /** Ends a round whose result nobody needs. This is much cheaper than giving each a signal. */
+  /**
+   * Ends a round whose result is no longer needed. This is much cheaper than giving each a signal.
+   */
   abandon(): void {
     this.isAbandoned = true;
     this.cancelAttempts();
@@ -202,8 +204,8 @@ export class Transport {
 
   /**
    * Like `send`, but returns nothing once no attempt is open and the next has to wait for
-   * `call.notBefore`. An attempt starts at once after a failure, and beside the open ones if they
-   * are silent for too long (hedging).
+   * `call.notBefore`. An attempt starts immediately after a failure, and beside the open ones if
+   * they are silent for too long (hedging).
    */
   async round<Item>(call: Call, request: Request<Item>): Promise<Attempt<Item> | undefined> {
     const { endpoints } = this.#options;

@@ -1,7 +1,7 @@
 // "The rules for workers" in clients/README.md describes what the workers of all languages do.
 //
-// A task uses a slot while it is waiting for its handler to start, and while that is running. Then its
-// report goes into the outbox of its machine. The request that takes it out also asks for the next
+// A task uses a slot while it is waiting for its handler to start, and while that is running. Then
+// its report goes into the outbox of its machine. The request that sends it also asks for the next
 // task, so a busy worker needs one round trip for each task.
 
 import type { Writes } from "../sharing/writes.js";
@@ -27,7 +27,7 @@ import { completion, failure, type Report, release } from "./report.js";
 import { type Handler, PermanentError, Release, TaskError } from "./task.js";
 import type { WorkerOptions } from "./worker.js";
 
-/** After handlers have computed for this long, reports and renewals get a turn. */
+/** After handlers have computed for this long, reports and renewals get to run. */
 const TIME_SLICE_MS = 50;
 /** That turn ends when they have their responses, or after this time. */
 const MAX_PAUSE_MS = 250;
@@ -181,9 +181,9 @@ export class Dispatcher {
   }
 
   /**
-   * Starts the waiting handlers, each when the one before has ended or waits for I/O, and then sends
-   * the requests that are due. If they were called in one go, handlers that compute would hold up
-   * all reports and renewals until the last one had returned.
+   * Starts the waiting handlers, each when the one before has ended or waits for I/O, and then
+   * sends the requests that are due. If they were called in one go, handlers that compute would
+   * block all reports and renewals until the last one had returned.
    */
   async #startHandlers(): Promise<void> {
     this.#isStartingHandlers = true;

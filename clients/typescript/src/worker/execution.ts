@@ -20,11 +20,11 @@ export class Execution {
   renewAt = 0;
   /** When a renewal said that the lease had ended. */
   endedAt: number | undefined;
-  /** When the handler was told to give up. */
+  /** When the handler was cancelled. */
   cancelledAt = Number.POSITIVE_INFINITY;
   /** The JSON of progress that the server has not confirmed. */
   unsentProgress: string | undefined;
-  /** Why the handler should give up. */
+  /** Why the handler was cancelled. */
   cancellation: Error | undefined;
   /** Whether that reason is the worker's stop timeout. */
   isInterrupted = false;
@@ -52,7 +52,7 @@ export class Execution {
     return this.#controller.signal;
   }
 
-  /** Tells the handler to give up. The first reason stays. */
+  /** Cancels the handler. The first reason is kept. */
   cancel(reason: string): void {
     this.cancelledAt = Math.min(this.cancelledAt, performance.now());
     this.cancellation ??= new DOMException(reason, "AbortError");

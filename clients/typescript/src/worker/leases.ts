@@ -24,7 +24,7 @@ export interface LeaseHolder extends AppendOwner {
   /** Is called if a task is still not reported one lease length after it was lost. */
   onOverdue(execution: Execution): void;
   warn(error: unknown, execution?: Execution): void;
-  /** Is called with an error that waiting cannot fix. */
+  /** Is called with a permanent error. */
   fail(error: unknown): void;
 }
 
@@ -100,9 +100,9 @@ export class Leases {
     return this.#renewing;
   }
 
-  /** Resolves when the server has the progress of a task, or can no longer take it. */
+  /** Resolves when the server has the progress of a task, or can no longer accept it. */
   async flushProgress(execution: Execution): Promise<void> {
-    // A renewal that is under way may have older progress.
+    // A renewal that is in progress may have older progress.
     await this.#renewing;
     if (execution.unsentProgress !== undefined) await this.#renewAll();
   }
@@ -155,7 +155,7 @@ export class Leases {
     execution.cancel("the lease has ended");
   }
 
-  /** Renews all leases, unless a renewal is under way. Never rejects. */
+  /** Renews all leases, unless a renewal is in progress. Never rejects. */
   #renewAll(): Promise<void> {
     if (this.#renewing) return this.#renewing;
     const now = performance.now();

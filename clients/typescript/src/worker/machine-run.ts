@@ -11,7 +11,10 @@ import { invalidOutput, type Report } from "./report.js";
 import { hasCode, isRefusedBody, Requests, WorkerRequest } from "./requests.js";
 import type { Handler } from "./task.js";
 
-/** The most tasks or reports in a request. With several requests, worker and server overlap. */
+/**
+ * The maximum number of tasks or reports in a request. With several requests, worker and server
+ * overlap.
+ */
 const MAX_BATCH_LEN = 250;
 /** Further reports wait for one of these requests, and so make the next one larger. */
 const MAX_REPORT_REQUESTS = 4;
@@ -26,7 +29,7 @@ type Polled = Partial<Schemas["Polled"]>;
 export interface MachineOwner extends LeaseHolder {
   concurrency: number;
   key: string | undefined;
-  /** Is aborted when the worker should take no more tasks. */
+  /** Is aborted when the worker should accept no more tasks. */
   stopping: AbortSignal;
   hasOneMachine(): boolean;
   onTask(execution: Execution): void;
@@ -130,8 +133,8 @@ export class MachineRun {
       if (!stopping.aborted) throw error;
     }
     if (!poll.unknown) return {};
-    // The interrupted poll may just have leased tasks. Its key gets them, to be released. If that
-    // fails too, their leases expire.
+    // The interrupted poll may just have leased tasks. A retry with its key returns them, so that
+    // they can be released. If that fails too, their leases expire.
     const repeated = this.#requests.send<Polled>(poll, ended);
     return (await race([repeated.catch(() => undefined)], FINAL_WAIT_MS)) ?? {};
   }

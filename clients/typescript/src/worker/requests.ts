@@ -48,7 +48,7 @@ export class Requests {
     this.#onOutage = onOutage;
   }
 
-  /** Retries until there is a response, an error that waiting cannot fix, or `signal` is aborted. */
+  /** Retries until there is a response, a permanent error, or `signal` is aborted. */
   async send<R>(request: WorkerRequest, signal: AbortSignal, waitMs = 0): Promise<Accepted<R>> {
     const { operation, body } = request;
     const url = `${this.#path}/${operation}${waitMs > 0 ? `?wait=${waitMs}ms` : ""}`;

@@ -1,4 +1,4 @@
-// What a handler gets, returns and throws.
+// What a handler receives, returns and throws.
 
 import type { JsonObject, StreamTypes, TaskTypes } from "../types.js";
 import { refuseUnknown } from "../util.js";
@@ -31,20 +31,21 @@ export interface Task<Input = JsonObject, Streams extends StreamTypes = StreamTy
    */
   readonly traceparent?: string | undefined;
   /**
-   * Whether the handler should give up: the instance has left the state, the lease is lost, the
+   * Whether the handler should abort: the instance has left the state, the lease is lost, the
    * attempt has timed out, or the worker's stop timeout has passed.
    */
   readonly cancelled: boolean;
   /** Is aborted when `cancelled` becomes true. Pass it on to `fetch` and the like. */
   readonly signal: AbortSignal;
   /**
-   * Records how far the work has come, for operators and for the next attempt. The newest value is
-   * sent within a second. Throws `TypeError` unless it is JSON of at most 4 KiB.
+   * Reports progress, for operators and for the next attempt. The newest value is sent within a
+   * second. Throws `TypeError` unless it is JSON of at most 4 KiB.
    */
   progress(value: unknown): void;
   /**
-   * Appends items to a stream of the instance. They name this attempt, and readers learn how it ends.
-   * Resolves to the offset of the first once a quorum has them on disk, also after an outage.
+   * Appends items to a stream of the instance. They are tagged with this attempt, and readers see
+   * its outcome. Resolves to the offset of the first once a quorum has them on disk, also after an
+   * outage.
    *
    * A call stores all its items or none: up to 1,000, of at most 256 KiB of JSON each, and 512 KiB
    * together. With an empty array, it does nothing and resolves to nothing.
@@ -54,8 +55,9 @@ export interface Task<Input = JsonObject, Streams extends StreamTypes = StreamTy
    * to nothing, so the handler can still return its output. A handler that ignores an error can
    * continue and succeed too. Its records then end as `incomplete`.
    *
-   * Rejects with `LeaseLostError` once the lease has ended, and with `RejectedError` if an item does
-   * not fit or the storage quota is exceeded. Throws `TypeError` unless `items` is an array of JSON.
+   * Rejects with `LeaseLostError` once the lease has ended, and with `RejectedError` if an item
+   * does not match the schema, or the storage quota is exceeded. Throws `TypeError` unless `items`
+   * is an array of JSON.
    */
   append<S extends keyof Streams & string>(
     stream: S,
@@ -98,7 +100,7 @@ export class TaskError extends Error {
 }
 
 /**
- * Fails the task without another attempt, so that `onError` is taken at once.
+ * Fails the task without another attempt, so that `onError` runs immediately.
  *
  * @example
  * throw new PermanentError("declined", "the card has expired");
@@ -112,7 +114,7 @@ export class PermanentError extends TaskError {
 }
 
 /**
- * Gives the task back without using an attempt. It can start again after `delayMs`, or at once.
+ * Requeues the task without using an attempt. It can restart after `delayMs`, or immediately.
  *
  * @example
  * if (response.status === 429) throw new Release({ delayMs: 5000 });
@@ -130,7 +132,7 @@ export class Release extends Error {
   }
 }
 
-/** A delay that was computed from a time in the past means "at once". */
+/** A delay that was computed from a time in the past means "immediately". */
 function checkDelay(ms: number | undefined): number | undefined {
   if (ms === undefined) return undefined;
   if (Number.isSafeInteger(Math.ceil(ms))) return Math.max(0, Math.ceil(ms));

@@ -10,17 +10,20 @@ import type { Handler, Task } from "./task.js";
 
 /** The options of `client.worker`. */
 export interface WorkerOptions {
-  /** The most tasks that the worker runs at a time, of all machines together. Defaults to 10. */
+  /**
+   * The maximum number of tasks that the worker runs concurrently, across all machines. Defaults to
+   * 10.
+   */
   concurrency?: number | undefined;
-  /** The start of the worker's id, which operators see. Defaults to the name of the host. */
+  /** The prefix of the worker's id, which operators see. Defaults to the name of the host. */
   name?: string | undefined;
   /** Runs only the tasks that have this key. */
   key?: string | undefined;
   /** How long `stop` lets handlers finish, in milliseconds. Defaults to 30 s. */
   stopTimeoutMs?: number | undefined;
   /**
-   * Is told about failed handlers, lost leases, outages, and machines or tasks that do not exist.
-   * None of these stops the worker. Defaults to `console.error`.
+   * Called for failed handlers, lost leases, outages, and machines or tasks that do not exist. None
+   * of these stops the worker. Defaults to `console.error`.
    */
   onError?: ((error: unknown, task?: Task) => void) | undefined;
 }
@@ -52,8 +55,8 @@ export class Worker<T extends MachineTypes = MachineTypes> {
   }
 
   /**
-   * Sets the handler of a task. It returns the output, or throws: `PermanentError` to fail for
-   * good, `Release` to give the task back, and `TaskError` or anything else to have it retried.
+   * Sets the handler of a task. It returns the output, or throws: `PermanentError` to fail without
+   * a retry, `Release` to requeue the task, and `TaskError` or anything else to have it retried.
    *
    * Throws `TypeError` if the task has a handler already, or if the worker has started.
    */
@@ -67,19 +70,19 @@ export class Worker<T extends MachineTypes = MachineTypes> {
   }
 
   /**
-   * Works until `stop` is called or `signal` is aborted, and resolves when the worker has stopped.
-   * It waits out outages, and waits for machines and tasks that do not exist yet. A worker runs only
-   * once.
+   * Runs until `stop` is called or `signal` is aborted, and resolves when the worker has stopped.
+   * It retries through outages, and waits for machines and tasks that do not exist yet. A worker
+   * runs only once.
    *
-   * Stops and throws a `QuorateError` if waiting cannot help, as when the credentials are refused.
+   * Stops and throws a `QuorateError` after a permanent error, as when the credentials are refused.
    */
   run({ signal }: { signal?: AbortSignal | undefined } = {}): Promise<void> {
     return this.#dispatcher.run(signal);
   }
 
   /**
-   * Takes no more tasks, releases those that have not started, and resolves when the handlers have
-   * returned and the cluster has their outcomes.
+   * Shuts down gracefully: accepts no more tasks, releases those that have not started, and
+   * resolves when the handlers have returned and the cluster has their outcomes.
    *
    * After `stopTimeoutMs` the handlers are cancelled, and the attempt of one that then throws fails
    * with `outcome_unknown`, unless the error is permanent. Five seconds later the worker gives up,

@@ -6,7 +6,7 @@ import type { Box, Problem, Shape } from "./types";
 
 /** The part of an arrow that its label must leave visible, on both sides together. */
 const ARROW_ROOM = 30;
-/** Spare room widens a gap by at most this much. */
+/** Spare space widens a gap by at most this much. */
 const MAX_STRETCH = 60;
 
 const AXES = {
@@ -81,7 +81,7 @@ export function toBoxes(problem: Problem, spans: Map<string, Span>, slack: numbe
   const { width, height } = problem.room;
   const columns = measure(problem, spans, "x", slack);
   const rows = measure(problem, spans, "y", slack);
-  // Spare room goes to the gaps, where arrows need it. Some is kept for the start dot.
+  // Spare space goes to the gaps, where arrows need it. Some is kept for the start dot.
   const scale = Math.max(1, columns.least / width, rows.least / height);
   const horizontal = columns.place(scale * width);
   const vertical = rows.place(Math.max(rows.least, scale * height - 90));

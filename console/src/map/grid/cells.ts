@@ -239,7 +239,7 @@ export function assignCells(problem: Problem, { columns, rows, mainCells, seed }
   const loose = leaves.filter((it) => !grid.includes(it));
   for (const leaf of loose) put(leaf, grid.indexOf(undefined));
 
-  /** Moves a block of cells to another place, and what was there to its place; or undoes that. */
+  /** Swaps a block of cells with the cells at another position, or undoes that. */
   function exchange(from: number, to: number, width: number, height: number, undo: boolean) {
     const count = width * height;
     for (let step = 0; step < count; step++) {

@@ -1,5 +1,5 @@
 // Routes the arrows between placed states, one after the other, along the cheapest way on a
-// lattice. Each arrow gets its label at once, and later ones go around that.
+// lattice. Each arrow gets its label immediately, and later ones go around that.
 
 import TinyQueue from "tinyqueue";
 import type { Box, Drawing, Link, Point, Problem, Shape, Size } from "./types";
@@ -8,7 +8,7 @@ import type { Box, Drawing, Link, Point, Problem, Shape, Size } from "./types";
 export const PITCH = 12;
 /** The space around the states in which arrows may run. */
 const MARGIN = 12 * PITCH;
-/** How far arrows and labels keep from states, which leaves room for an arrowhead. */
+/** How far arrows and labels keep from states, which leaves space for an arrowhead. */
 const CLEARANCE = 13;
 const DOT = 12;
 
@@ -218,7 +218,7 @@ class Lattice {
     }
   }
 
-  /** The best place for a label on a line that has not been added yet. */
+  /** The best position for a label on a line that has not been added yet. */
   findLabel(points: Point[], size: Size) {
     const places = segments(points).flatMap(([a, b]) => {
       const length = Math.abs(b.x - a.x) + Math.abs(b.y - a.y);
@@ -254,7 +254,7 @@ const straighten = (points: Point[]) =>
     return !before || !after || (before.x !== after.x && before.y !== after.y);
   });
 
-/** Returns the drawing and the cost of its routes, unless an arrow or a label finds no room. */
+/** Returns the drawing and the cost of its routes, unless an arrow or a label finds no space. */
 export function route({ shapes, links }: Problem, placed: Map<string, Box>) {
   const boxes = new Map(placed);
   const boxOf = (id: string) => boxes.get(id) as Box;

@@ -29,7 +29,9 @@ function describeMargin(status: Status): string {
   return `It keeps working if ${plural(up - needed, "node")} ${up - needed === 1 ? "fails" : "fail"}.`;
 }
 
-/** Reads the findings again at once when the leader or the set of responding members changes. */
+/**
+ * Reads the findings again immediately when the leader or the set of responding members changes.
+ */
 export function Health({ status }: { status: Status }) {
   const client = useClient();
   const outage = useOutage();

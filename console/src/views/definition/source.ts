@@ -3,7 +3,7 @@ import { parse, stringify } from "smol-toml";
 
 export type Syntax = "toml" | "json";
 
-/** The order in which people write these keys. The cluster stores all keys sorted. */
+/** The order in which users write these keys. The cluster stores all keys sorted. */
 const ORDER = [
   "format",
   "machine",

@@ -201,7 +201,7 @@ function Waiting({ machine }: { machine: string }) {
         {(waiting) =>
           waiting.length > 0 ? (
             <>
-              <p className="hint">This work goes on by itself once its reason has passed.</p>
+              <p className="hint">This work resumes automatically once its cause clears.</p>
               <Table label="Waiting" columns={["Instance", "Work", "Reason", "#Age"]}>
                 {waiting.slice(0, limit).map((work, index) => (
                   <tr key={index}>

@@ -22,13 +22,13 @@ const WORDS = {
   resolve: {
     verb: "Resolve",
     past: "Resolved",
-    effect: "The work does not run again. The instance goes on as if it had succeeded.",
+    effect: "The work does not run again. The instance continues as if it had succeeded.",
   },
   discard: {
     verb: "Discard",
     past: "Discarded",
     effect:
-      "The work is given up for good. This is refused if an instance would then wait for ever.",
+      "The work is discarded permanently. This is refused if an instance would then wait forever.",
   },
 };
 
@@ -52,7 +52,7 @@ export function RepairButtons(props: {
   const hasOutput =
     isItem(subject) || (subject.kind === "transition" && subject.name !== COMPENSATED);
   const actions: Action[] = hasOutput ? ["retry", "resolve"] : ["retry"];
-  // Without its transition, a state would wait for ever. Spawned work belongs to no state.
+  // Without its transition, a state would wait forever. Spawned work belongs to no state.
   const isAwaited = subject.kind === "transition" && Boolean(subject.state);
   const isTimeout = subject.kind === "timer" && subject.name === "timeout";
   if (!isAwaited && !isTimeout) actions.push("discard");

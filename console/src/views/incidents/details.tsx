@@ -49,7 +49,7 @@ export function WaitReason({ reason, message, held }: Schemas["WaitingWork"]) {
   return (
     <p className="break">
       <Badge tone="warn">{reason.replace("_", " ")}</Badge> {message}
-      {held > 0 && <span className="hint"> · holds up {plural(held, "later message")}</span>}
+      {held > 0 && <span className="hint"> · blocks {plural(held, "later message")}</span>}
     </p>
   );
 }

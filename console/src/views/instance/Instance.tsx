@@ -76,7 +76,7 @@ function InstanceView({ machine, id }: { machine: string; id: string }) {
   const mayWrite = useRole("proposer", machine);
   const [toDelete, setToDelete] = useState<Current>();
   const now = useNow();
-  // Do not go on showing an instance that has been deleted.
+  // Do not continue showing an instance that has been deleted.
   const data = query.error instanceof NotFoundError ? undefined : query.data;
 
   return (

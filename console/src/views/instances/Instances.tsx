@@ -25,7 +25,7 @@ import { type Order, useSortKeys } from "./orders";
 const PAGE_SIZE = 50;
 /** The default columns are the indexed fields, and then others up to this number. */
 const MIN_COLUMNS = 3;
-/** How long one search follows empty pages before it asks the user whether to go on. */
+/** How long one search follows empty pages before it asks the user whether to continue. */
 const SCAN_MS = 2000;
 
 export function Instances() {

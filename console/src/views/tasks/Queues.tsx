@@ -141,8 +141,8 @@ function Median({ durations: { median_ms, p90_ms } }: { durations: Schemas["Task
 
 function describeLimits({ limits: { concurrency, rate }, ordered }: TaskQueue): string {
   const parts = [
-    concurrency?.max && `${formatCount(concurrency.max)} at once`,
-    concurrency?.per_key && `${formatCount(concurrency.per_key)} at once per key`,
+    concurrency?.max && `${formatCount(concurrency.max)} concurrent`,
+    concurrency?.per_key && `${formatCount(concurrency.per_key)} concurrent per key`,
     rate?.max && `${formatCount(rate.max)} in ${formatDuration(rate.per_ms)}`,
     rate?.per_key && `${formatCount(rate.per_key)} in ${formatDuration(rate.per_ms)} per key`,
     ordered && "ordered",
@@ -184,7 +184,7 @@ function LimitsDialog({ queue, onClose }: { queue: TaskQueue; onClose: () => voi
           definition, but the two limits on starts are replaced together.
         </p>
         <div className="row fields">
-          {count("Running at once", "concurrency", concurrency?.max)}
+          {count("Concurrent tasks", "concurrency", concurrency?.max)}
           {count("Running per key", "concurrency_per_key", concurrency?.per_key)}
         </div>
         <div className="row fields">

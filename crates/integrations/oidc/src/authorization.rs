@@ -7,7 +7,7 @@ use url::Url;
 
 use crate::token::unverified_claims;
 
-/// The address at which a person signs in, and the secrets that tie the result to it.
+/// The address at which a user signs in, and the secrets that tie the result to it.
 #[expect(missing_debug_implementations, reason = "it holds secrets")]
 pub struct AuthorizationRequest {
     /// The address to open in a browser.

@@ -1,8 +1,9 @@
 //! Gets tokens from the provider for the console and the CLI, so that neither needs the client
-//! secret (ADR 109).
+//! secret (ADR 22).
 //!
 //! Callers are anonymous. So a node builds each request itself, offers only the two grants that
-//! need a credential of a person, and never returns the access token, which may open other doors.
+//! need a credential of a user, and never returns the access token, which may grant access to other
+//! services.
 
 use std::io;
 use std::time::Duration;
@@ -54,7 +55,7 @@ type OAuthClient<TokenEndpoint> = oauth2::Client<
     TokenEndpoint,
 >;
 
-/// Where people sign in.
+/// Where users sign in.
 #[derive(Clone)]
 pub(super) struct Endpoints {
     pub(super) authorization: Url,
@@ -148,7 +149,7 @@ async fn send(http: reqwest::Client, request: HttpRequest) -> io::Result<HttpRes
     Ok(converted)
 }
 
-/// Only `invalid_grant` is about the person. Providers disagree on the code for a wrong secret.
+/// Only `invalid_grant` is about the user. Providers disagree on the code for a wrong secret.
 fn refused(refusal: &BasicErrorResponse) -> ApiError {
     let hint = match refusal.error().as_ref() {
         "invalid_grant" => "sign in again",

@@ -1,8 +1,8 @@
 //! The provider's endpoints (OpenID Connect Discovery 1.0) and public keys (RFC 7517).
 //!
-//! One task fetches them. Requests use its last result, so they go on while the provider is down,
-//! up to `oidc.max_key_age`. Only a token with an unknown key waits for a new fetch, because that is
-//! how a rotation shows.
+//! One task fetches them. Requests use its last result, so they continue while the provider is
+//! down, up to `oidc.max_key_age`. Only a token with an unknown key waits for a new fetch, because
+//! that is how a rotation shows.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -115,8 +115,8 @@ impl KeyCache {
         self.state.borrow().failure.clone()
     }
 
-    /// Returns the last result, unless it is too old and cannot be renewed. Whoever can cut a node
-    /// off from the provider could otherwise keep a withdrawn key in use forever.
+    /// Returns the last result, unless it is too old and cannot be renewed. An attacker who can cut
+    /// a node off from the provider could otherwise keep a withdrawn key in use forever.
     pub(super) fn current(&self) -> Option<Arc<Known>> {
         let state = self.state.borrow();
         let known = state.known.clone()?;
@@ -148,9 +148,11 @@ async fn fetch(issuer: &str) -> Result<Known, BoxError> {
     let url = format!("{}{DISCOVERY_PATH}", issuer.trim_end_matches('/'));
     let metadata: Metadata = get_json(&url).await?;
     if metadata.issuer != issuer {
-        return Err(
-            format!("it calls itself {:?}, so oidc.issuer is wrong", metadata.issuer).into()
-        );
+        return Err(format!(
+            "it reports the issuer {:?}, so oidc.issuer is wrong",
+            metadata.issuer
+        )
+        .into());
     }
     let KeySet { keys } = get_json(&metadata.jwks_uri).await?;
     let keys = keys.into_iter().filter_map(Key::parse).collect();

@@ -1,10 +1,10 @@
-//! Single sign-on for a Quorate cluster, with OpenID Connect (ADR 87).
+//! Single sign-on for a Quorate cluster, with OpenID Connect (ADR 22).
 //!
-//! Pass [`connect`] to the server as `Integrations::oidc`. A program that signs a person in begins with
-//! an [`AuthorizationRequest`].
+//! Pass [`connect`] to the server as `Integrations::oidc`. A program that signs a user in begins
+//! with an [`AuthorizationRequest`].
 //!
-//! - `authorization`: the address at which a person signs in
-//! - `exchange`: gets tokens from the provider, for a person who signs in
+//! - `authorization`: the address at which a user signs in
+//! - `exchange`: fetches tokens from the provider, for a user who signs in
 //! - `keys`: fetches the provider's endpoints and public keys
 //! - `token`, `signature`: check a token against those keys
 
@@ -49,7 +49,7 @@ struct Provider {
 impl Provider {
     async fn endpoints(&self) -> Result<Endpoints> {
         self.keys.get(|_| true).await?.endpoints.clone().ok_or_else(|| {
-            let detail = format!("{} does not let people sign in", self.issuer);
+            let detail = format!("{} does not support interactive sign-in", self.issuer);
             ApiError::new(ProblemCode::Refused, detail, "use a token or a certificate")
         })
     }

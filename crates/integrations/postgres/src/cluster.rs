@@ -1,7 +1,7 @@
 //! Ties a schema to one cluster.
 //!
 //! A process learns the id of its cluster once, and names it in every request, so that the nodes of
-//! any other cluster refuse those. It gets a lease only while the schema has the same id.
+//! any other cluster refuse those. It acquires a lease only while the schema has the same id.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -85,7 +85,7 @@ fn mismatch(schema: &str, owner: &str, id: &str) -> Fatal {
         "the schema {schema} belongs to the cluster {owner}, but this connector has reached the \
          cluster {id}\n\
          hint: check QUORATE_ENDPOINTS; a rehearsal needs a database or a --schema of its own\n\
-         hint: if that cluster replaces the old one for good, run \
+         hint: if that cluster replaces the old one permanently, run \
          `quorate-postgres switch-cluster --schema {schema} --from {owner} --to {id} \
          --restored-index INDEX --undone resend`, or the same with `--undone mark`"
     ))
@@ -108,7 +108,7 @@ pub(crate) async fn switch(
     let Some(owner) = connection.begin_with(&lock_and_read).await? else {
         bail!("the schema belongs to no cluster yet; check DATABASE_URL and --schema");
     };
-    // A second run would take the rows that the new cluster has applied for undone.
+    // A second run would treat the rows that the new cluster has applied as undone.
     let is_done = owner == to && outbox::missing_change(connection, &client).await?.is_none();
     ensure!(!is_done, "the schema already belongs to the cluster {to}");
     ensure!(

@@ -1,4 +1,5 @@
-//! JSON as PostgreSQL can store it. Rows travel as JSON too, so that one statement takes a whole batch.
+//! JSON as PostgreSQL can store it. Rows travel as JSON too, so that one statement writes a whole
+//! batch.
 
 use std::io;
 use std::time::{Duration, UNIX_EPOCH};

@@ -1,4 +1,4 @@
-//! `quorate-postgres` connects a Quorate cluster to PostgreSQL (ADRs 86 and 108).
+//! `quorate-postgres` connects a Quorate cluster to PostgreSQL (ADR 25).
 //!
 //! - `mirror`: copies instances and events from the cluster into tables
 //! - `outbox`: sends the rows of a table to the cluster
@@ -50,7 +50,7 @@ struct Cli {
     /// A PEM file with the CA of the database's certificate [default: the CAs of the system]
     #[arg(long, global = true, value_name = "FILE")]
     database_ca: Option<PathBuf>,
-    /// The schema for the tables. Each cluster needs one of its own
+    /// The schema for the tables. Each cluster needs its own
     #[arg(long, default_value = "quorate", global = true, value_name = "NAME")]
     schema: String,
     #[command(subcommand)]
@@ -63,13 +63,13 @@ enum Command {
     Init,
     /// Run the mirror and the outbox. A second copy waits, and takes over if the first one fails
     Run(RunArgs),
-    /// Have the connector load the mirror again, which also repairs its tables
+    /// Make the connector reload the mirror, which also repairs its tables
     Reload {
         /// Delete the events that the cluster no longer has. Needed after a gap in the feed
         #[arg(long)]
         discard_history: bool,
     },
-    /// Give the schema and its pending rows to another cluster, such as a restored one
+    /// Reassign the schema and its pending rows to another cluster, such as a restored one
     SwitchCluster {
         /// The id of the cluster to which the schema belongs now
         #[arg(long, value_parser = cluster_id, value_name = "ID")]

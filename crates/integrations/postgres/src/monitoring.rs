@@ -85,7 +85,7 @@ impl Health {
         registry.register("errors", "Attempts that have failed", self.errors.clone());
         registry.register(
             "lag_seconds",
-            "The age of the oldest work that waits",
+            "The age of the oldest pending work",
             self.lag_seconds.clone(),
         );
     }

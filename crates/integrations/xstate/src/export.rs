@@ -69,7 +69,7 @@ const DIFFERENCES: [(&str, &str); 12] = [
     ("retain", "XState does not delete finished actors"),
     ("events", "XState does not validate payloads or fill in their defaults"),
 ];
-/// `setTimeout` fires at once if its delay does not fit into 32 bits.
+/// `setTimeout` fires immediately if its delay does not fit into 32 bits.
 const MAX_JAVASCRIPT_DELAY_MS: u64 = (1 << 31) - 1;
 
 /// Converts a valid definition. Returns `None` if the config would be too large.
@@ -337,7 +337,7 @@ impl<'a> Exporter<'a, '_> {
                 self.report.warning(span, &place, message, None);
             }
             if fixed.is_some_and(|ms| ms > MAX_JAVASCRIPT_DELAY_MS) {
-                let message = "XState fires a delay of more than 24.8 days at once";
+                let message = "XState fires a delay of more than 24.8 days immediately";
                 let hint = Some("give the actor a `clock` that supports long delays".to_owned());
                 self.report.warning(span, &place, message, hint);
             }

@@ -586,7 +586,8 @@ impl Importer<'_, '_> {
             return Some(format_duration(ms));
         }
         duration_ms(key).filter(|_| !self.delays.contains_key(key))?;
-        let message = "read as a duration; XState 5 fires it at once unless a delay has this name";
+        let message =
+            "read as a duration; XState 5 fires it immediately unless a delay has this name";
         self.report.warning(timer.key_span, place, message, None);
         Some(key.to_owned())
     }

@@ -15,8 +15,8 @@ pub(crate) fn actor_name(invoke: &[Member]) -> Option<&str> {
     name.filter(|_| !get(invoke, "src").is_some_and(has_function))
 }
 
-/// Returns `wanted`, with a number if that is among the names `taken` in the state, and takes the
-/// result. `wanted` must be a valid name.
+/// Returns `wanted`, with a number if that is among the names `taken` in the state, and reserves
+/// the result. `wanted` must be a valid name.
 pub(crate) fn unique_name(wanted: &str, taken: &mut BTreeSet<String>) -> String {
     let mut name = wanted.to_owned();
     let mut number = taken.len();

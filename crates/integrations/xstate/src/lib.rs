@@ -1,5 +1,5 @@
 //! Converts between definitions and the JSON form of [XState 5](https://stately.ai/docs/machines)
-//! machine configs, and reads those of XState 4 too. `docs/reference/xstate.md` describes the
+//! machine configs, and reads those of XState 4 too. `docs/guides/xstate.md` describes the
 //! mapping.
 //!
 //! ```
@@ -66,8 +66,8 @@ pub struct Converted {
 /// Without a `version`, keys that only one version knows decide. If there are none, the config is
 /// read as XState 5, with a warning at each transition that would differ in XState 4.
 ///
-/// What has no equivalent, such as a named guard or action, is reported as an error and marked
-/// with `TODO` in the definition, which is invalid at that place until the mark is replaced. Never
+/// What has no equivalent, such as a named guard or action, is reported as an error and marked with
+/// `TODO` in the definition, which is invalid at that location until the mark is replaced. Never
 /// panics, whatever the input.
 pub fn import(config: &str, name: &str, version: Option<Version>, format: Format) -> Converted {
     let mut report = Report::new(Format::Json);
@@ -96,7 +96,8 @@ fn import_text(
     };
     if report.has_faults() {
         if !report.is_blocked() {
-            // Nobody should fill in all marks only to learn that the chart cannot run anyway.
+            // Report this early, so that the user does not fill in all marks for a chart that
+            // cannot run.
             report.ignoring_todos(|report| check_tree(&definition, report));
         }
         return Some((text, None));

@@ -315,7 +315,7 @@ impl Names {
         if !(self.is_valid)(&stem[..stem.len().min(MAX_NAME_BYTES)]) {
             stem = format!("{what}_{stem}").trim_end_matches('_').to_owned();
         }
-        // Leave room for a number.
+        // Leave space for a number.
         stem.truncate(MAX_NAME_BYTES - 8);
         let mut name = stem.clone();
         let number = self.numbers.entry(stem.clone()).or_insert(1);

@@ -1,8 +1,8 @@
 //! Streams: the append-only sequences of typed items that an instance has outside its context
 //! (`docs/reference/streams.md`).
 //!
-//! A writer sends an [`Append`], and gets an [`Outcome`](crate::outcome::Outcome). A reader gets a
-//! [`StreamPage`], and passes its cursor to get the next one.
+//! A writer sends an [`Append`], and receives an [`Outcome`](crate::outcome::Outcome). A reader
+//! receives a [`StreamPage`], and passes its cursor to fetch the next one.
 //!
 //! ```
 //! use quorate_api::stream::{AttemptEnd, StreamRecord};
@@ -27,13 +27,13 @@ use crate::token::{Lease, TaskId};
 
 /// The largest item, in bytes of JSON.
 pub const MAX_ITEM_BYTES: usize = 256 << 10;
-/// The most items or records in an [`Append`].
+/// The maximum number of items or records in an [`Append`].
 pub const MAX_APPEND_ITEMS: usize = 1_000;
-/// The most bytes of JSON in all items of an [`Append`].
+/// The maximum number of bytes of JSON in all items of an [`Append`].
 pub const MAX_APPEND_BYTES: usize = 512 << 10;
-/// The most records in a [`StreamPage`].
+/// The maximum number of records in a [`StreamPage`].
 pub const MAX_PAGE_RECORDS: usize = 1_000;
-/// A [`StreamPage`] ends with the record that takes it to this size, in bytes.
+/// A [`StreamPage`] ends with the record that brings it to this size, in bytes.
 pub const MAX_PAGE_BYTES: usize = 1 << 20;
 
 /// Appends items to a stream, all or none.
@@ -45,8 +45,8 @@ pub struct Append {
     /// at most 512 KiB.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub items: Vec<Value>,
-    /// For a handler: the lease of its attempt, which the items then name. The append is rejected
-    /// with `lease_lost` if the attempt has ended, has timed out or was cancelled.
+    /// For a handler: the lease of its attempt, with which the items are tagged. The append is
+    /// rejected with `lease_lost` if the attempt has ended, has timed out or was cancelled.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub lease: Option<Lease>,
     /// Operators only, instead of `items` and `lease`: exported records with consecutive offsets,
@@ -90,7 +90,7 @@ pub struct StreamRecord {
     pub ended: Option<AttemptEnd>,
 }
 
-/// Keeps a `null`, which serde would take for a missing field.
+/// Keeps a `null`, which serde would treat as a missing field.
 fn present<'de, D: Deserializer<'de>>(source: D) -> Result<Option<Value>, D::Error> {
     Value::deserialize(source).map(Some)
 }
@@ -126,7 +126,7 @@ pub enum AttemptEnd {
     TimedOut,
     /// The worker neither renewed its lease nor reported in time.
     LeaseExpired,
-    /// The worker gave the task back, for example because it was stopping.
+    /// The worker released the task, for example because it was stopping.
     Released,
     /// The task was cancelled, for example because the instance left its state.
     Cancelled,
@@ -157,7 +157,7 @@ impl AttemptEnd {
 pub struct StreamExtent {
     /// The offset of the oldest record that has not expired, or `next_offset` if there is none.
     pub first_offset: u64,
-    /// The offset that the next record will get.
+    /// The offset of the next record to be appended.
     pub next_offset: u64,
     /// The number of items that were ever appended. The ends of attempts do not count.
     pub length: u64,
@@ -172,11 +172,11 @@ pub struct StreamPage {
     pub records: Vec<StreamRecord>,
     /// Pass this as `after` to continue without a gap or a repeat.
     pub cursor: StreamCursor,
-    /// Whether further records can be read at once.
+    /// Whether further records can be read immediately.
     pub more: bool,
     /// The offset of the stream's oldest record that has not expired.
     pub first_offset: u64,
-    /// The offset that the next record of the stream will get.
+    /// The offset of the next record to be appended to the stream.
     pub next_offset: u64,
     /// The number of items that were ever appended. The ends of attempts do not count.
     pub length: u64,

@@ -1,4 +1,4 @@
-//! The error of a command: a message and a hint for people, and an exit code for scripts.
+//! The error of a command: a human-readable message and hint, and an exit code for scripts.
 
 use std::fmt::Display;
 use std::path::Path;

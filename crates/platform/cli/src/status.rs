@@ -19,7 +19,7 @@ pub(crate) const STATUS_TIMEOUT: Duration = Duration::from_millis(1_500);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 const MAX_ENDPOINTS: usize = 16;
 
-/// Prints the likely cause to stderr, once per stall, whenever `client` gets no response for
+/// Prints the likely cause to stderr, once per stall, whenever `client` receives no response for
 /// [`STALL_THRESHOLD`].
 pub(crate) async fn report_stalls(client: Client, config: ClientConfig, timeout: Duration) {
     let is_stalled = || client.waiting_time().is_some_and(|time| time >= STALL_THRESHOLD);

@@ -5,7 +5,7 @@ use jiff::fmt::temporal::{DateTimeParser, Pieces};
 use jiff::tz::{AmbiguousOffset, Offset, TimeZone};
 use quorate_machine::Timestamp;
 
-/// How to read times that do not explain themselves.
+/// How to read times that have no offset or unit.
 #[derive(clap::Args, Clone, Default, Debug)]
 pub(crate) struct TimeFormat {
     /// The zone of times without an offset, e.g. UTC, Europe/Berlin or +02:00

@@ -28,9 +28,10 @@ use crate::sharing::Sharing;
 /// # Concurrent calls
 ///
 /// Calls of [`create`](Self::create), [`propose`](Self::propose), [`get`](Self::get) and
-/// [`wait`](Self::wait) that are made at the same time share requests. A lone call leaves at once.
-/// Each call keeps its own key, actor, trace, timeout and error, and concurrent calls have no order
-/// among each other. A write that is forced, signed or explained, or has no request id, goes alone.
+/// [`wait`](Self::wait) that are made concurrently share requests. A single call is sent
+/// immediately. Each call keeps its own key, actor, trace, timeout and error, and concurrent calls
+/// have no order among each other. A write that is forced, signed or explained, or has no request
+/// id, is sent in its own request.
 ///
 /// The requests run as tasks on the Tokio runtime of one of their callers. So do not share a client
 /// between `current_thread` runtimes, which run their tasks only during `block_on`.
@@ -340,9 +341,9 @@ impl Client {
         }
     }
 
-    /// Makes attempts until one gets a final response, or none is open and it is time to back off.
-    /// The next attempt starts immediately after a failure, or alongside earlier attempts that have
-    /// been silent for too long (hedging).
+    /// Makes attempts until one receives a final response, or none is open and it is time to back
+    /// off. The next attempt starts immediately after a failure, or alongside earlier attempts that
+    /// have been silent for too long (hedging).
     ///
     /// `attempt` sends a request of the kind of `call`, with a body of about `body_bytes`, to the
     /// endpoint with the given index.

@@ -77,8 +77,8 @@ pub struct ClientConfig {
     /// How many writes may wait for a [shared request](crate::Client#concurrent-calls). The same
     /// bound applies to reads, and to open waits. Default: 65,536.
     ///
-    /// Beyond it, or beyond 64 MiB of such calls, a call fails at once with the code `overloaded`,
-    /// and is not applied.
+    /// Beyond it, or beyond 64 MiB of such calls, a call fails immediately with the code
+    /// `overloaded`, and is not applied.
     pub max_queued_calls: usize,
     /// How long an idle connection is kept. Default: 20 s.
     ///
@@ -153,7 +153,7 @@ impl ClientConfig {
     }
 
     /// Makes calls retry until `timeout` has passed, however many attempts that takes. Sets
-    /// [`call_timeout`](Self::call_timeout), and lifts the limit in [`retry`](Self::retry).
+    /// [`call_timeout`](Self::call_timeout), and removes the limit in [`retry`](Self::retry).
     #[must_use]
     pub fn with_retry_timeout(mut self, timeout: Duration) -> ClientConfig {
         self.retry.max_attempts = u32::MAX;

@@ -120,17 +120,17 @@ pub enum ClientError {
         /// The result of each line, in order.
         results: Vec<Result<Accepted, ClientError>>,
     },
-    /// A state or a context does not fit the types of the [`Machine`](crate::Machine).
-    #[error("the instance does not fit the machine's types: {detail}")]
+    /// A state or a context does not match the types of the [`Machine`](crate::Machine).
+    #[error("the instance does not match the machine's types: {detail}")]
     #[non_exhaustive]
     TypeMismatch {
-        /// What does not fit.
+        /// What does not match.
         detail: String,
         /// Whether the call was a write, which was applied.
         applied: WasApplied,
     },
     /// The write of a [`WriteAndWait`](crate::request::WriteAndWait) was applied, but the wait has
-    /// failed. To go on, repeat the call with the same key, or wait
+    /// failed. To continue, repeat the call with the same key, or wait
     /// [`after`](crate::request::Wait::after) the write.
     #[error("the write was applied, but the wait has failed: {error}")]
     #[non_exhaustive]

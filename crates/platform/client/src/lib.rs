@@ -38,8 +38,8 @@
 //!
 //! `operations` has one method of [`Client`] for each operation of the API, with its builder. Each
 //! makes an `http::Operation` and passes it to the retry loop in `client`, which picks an
-//! `endpoint` and follows the rules in `retry`. The most frequent calls get there through
-//! `sharing`, which puts concurrent ones into one request. `worker` builds on the operations.
+//! `endpoint` and follows the rules in `retry`. The most frequent calls reach it through `sharing`,
+//! which puts concurrent ones into one request. `worker` builds on the operations.
 
 #![deny(clippy::missing_errors_doc)]
 

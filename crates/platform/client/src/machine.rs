@@ -75,7 +75,7 @@ pub fn in_state<S: Serialize>(state: &S, path: impl Into<S>) -> bool {
 /// `quorate codegen --lang rust` implements this trait for each task of a definition. Strings
 /// implement it too, with JSON values for types.
 pub trait TaskType {
-    /// What a handler gets, from a JSON object.
+    /// What a handler receives, from a JSON object.
     type Input: DeserializeOwned + Send + 'static;
     /// What a handler returns, as a JSON object. It is ignored if the task declares no output.
     type Output: Serialize + 'static;

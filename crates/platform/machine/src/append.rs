@@ -146,7 +146,7 @@ fn check_items<'a>(
 }
 
 /// Marks the stream output of all running task attempts as incomplete. A restore loses the appends
-/// made after its backup, and the backup does not show which attempts made any (ADR 107).
+/// made after its backup, and the backup does not show which attempts made any (ADR 21).
 ///
 /// All attempts are marked in one log entry, without a budget, because the cluster is paused.
 pub(crate) fn note_restore(apply: &mut Apply<'_>) {

@@ -1,4 +1,4 @@
-//! Delivers messages, and returns those that are rejected (`docs/reference/messages.md`).
+//! Delivers messages, and returns those that are rejected (`docs/guides/messages.md`).
 
 use std::sync::Arc;
 
@@ -126,7 +126,7 @@ fn tell_sender(
     let Outgoing { machine, id, event, .. } = &message.event;
     let event = RejectedMessage { machine, id, event, code: rejection.code().as_str() }.to_event();
     let data = event.to_json();
-    // An instance that has ended takes no events, but an unconditional `ignore` still applies.
+    // An instance that has ended accepts no events, but an unconditional `ignore` still applies.
     if sender.is_final() {
         return Ok(definition.root().handler(key) == Some(&Handler::Ignore));
     }

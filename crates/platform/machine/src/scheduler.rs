@@ -1,4 +1,4 @@
-//! Does the background work of a wake entry (ADR 99).
+//! Does the background work of a wake entry (ADR 19).
 //!
 //! The machines that have due work are served round-robin, and each receives an equal share of the
 //! entry's budget. So a backlog in one machine delays the others by a few entries at most. Within a
@@ -6,7 +6,7 @@
 //!
 //! While callers send commands, a wake entry receives only a part of the budget, so that a command
 //! never waits for long. The part grows with the work of the commands, so that they cannot starve
-//! background work. The leader leaves the gaps between wake entries (ADR 26).
+//! background work. The leader leaves the gaps between wake entries (ADR 7).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

@@ -1,5 +1,5 @@
-//! Tracks suspended machines. An operator suspends a machine whose background work panics (ADR 92)
-//! or runs away. All machines count as suspended while a restored cluster is paused (ADR 107).
+//! Tracks suspended machines. An operator suspends a machine whose background work panics (ADR 11)
+//! or runs away. All machines count as suspended while a restored cluster is paused (ADR 21).
 //!
 //! All background work skips suspended machines. It also records which machine it is working for,
 //! so that a panic can name the machine to suspend.

@@ -1,4 +1,4 @@
-//! A clock for tests, which stands still until a command moves it (ADR 118).
+//! A clock for tests, which stands still until a command moves it (ADR 26).
 //!
 //! The registry applies each entry as if the time of this clock were its timestamp, so most
 //! features know nothing about it. Only leases and signatures stay on log time, because other

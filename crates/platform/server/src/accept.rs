@@ -40,7 +40,7 @@ const STREAM_BYTES: usize = 24 << 10;
 const CONNECTION_WINDOW_BYTES: u32 = 256 << 10;
 /// Smaller than the connection's window, so that one blocked batch does not block other streams.
 const STREAM_WINDOW_BYTES: u32 = 128 << 10;
-/// An HTTP/2 stream takes no more response data while this much is unsent.
+/// An HTTP/2 stream accepts no more response data while this much is unsent.
 const SEND_BUFFER_BYTES: usize = 64 << 10;
 const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(20);
 const KEEP_ALIVE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -299,7 +299,7 @@ impl Acceptor {
 /// Awaits `event`, but polls it only when it has been woken itself.
 ///
 /// `select!` polls all its branches whenever one of them is woken, which on a connection happens
-/// several times for each request. Polling a cancellation token takes locks.
+/// several times for each request. Polling a cancellation token acquires locks.
 async fn when_woken(event: impl Future<Output = ()>) {
     FuturesUnordered::from_iter([event]).next().await;
 }

@@ -2,13 +2,13 @@
 //!
 //! The compiler copies a generic function for each closure that it is called with. A copy of
 //! tokio's task machinery is large, and the server has dozens of queries. Boxing them costs two
-//! allocations on paths that change threads anyway. ADR 94 has the measurements.
+//! allocations on paths that change threads anyway. ADR 27 has the measurements.
 
 use std::any::Any;
 
 use tokio::task::JoinError;
 
-/// The result of a closure, on its way back to the caller, who knows its type.
+/// The type-erased result of a closure. The caller knows its type.
 pub(crate) struct Erased(Box<dyn Any + Send>);
 
 impl Erased {

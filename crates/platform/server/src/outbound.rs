@@ -8,10 +8,10 @@ use reqwest::ClientBuilder;
 use reqwest::redirect::Policy;
 use url::{Host, Url};
 
-/// How requests reach a URL (ADR 97).
+/// How requests reach a URL (ADR 23).
 #[derive(Copy, Clone, PartialEq, Eq, Debug)]
 pub enum Route {
-    /// Never through a proxy, which would take the address for its own, and would see plain text
+    /// Never through a proxy, which would mistake the address for its own, and would see plain text
     /// that was meant to stay on this host.
     Loopback,
     /// Through the proxy that the environment names for the URL, if there is one.
@@ -30,8 +30,8 @@ impl Route {
         if is_loopback { Route::Loopback } else { Route::Remote }
     }
 
-    /// Begins a client for this route. It follows no redirects, because nobody has checked their
-    /// URLs.
+    /// Begins a client for this route. It follows no redirects, because their URLs have not been
+    /// validated.
     pub fn client(self) -> ClientBuilder {
         quorate_tls::install_default_provider();
         let builder = ClientBuilder::new()
@@ -61,7 +61,7 @@ pub fn parse_http_url(text: &str) -> Result<Url, String> {
     let Some(authority) = uri.authority().filter(|it| is_http && !it.host().is_empty()) else {
         return Err("it must start with http:// or https:// and name a host".to_owned());
     };
-    // Operators can see the URL, so it is no place for a secret.
+    // Operators can see the URL, so it must not contain a secret.
     if authority.as_str().contains('@') {
         return Err("it must not contain a user name or password".to_owned());
     }

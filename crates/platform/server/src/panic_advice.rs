@@ -1,4 +1,4 @@
-//! What the log tells an operator after a panic in `apply` or in background work (ADR 92).
+//! What the log tells an operator after a panic in `apply` or in background work (ADR 11).
 
 use quorate::NodeError;
 

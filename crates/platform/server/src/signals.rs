@@ -239,7 +239,7 @@ mod tests {
         assert!(signals.table().deliver().is_empty());
         let mine = create(&mut registry, 2, "mine");
 
-        // The subscriber must not skip an event that is still on its way to it.
+        // The subscriber must not skip an event that is still in flight to it.
         assert_eq!(subscription.take().through, other);
         assert_eq!(signals.table().deliver().len(), 1);
         let changes = subscription.take();

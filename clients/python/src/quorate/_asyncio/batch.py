@@ -24,7 +24,7 @@ from .transport import Transport
 
 
 async def open_session(transport: Transport) -> None:
-    """After an error the writes keep their keys, and the next second brings another attempt."""
+    """After an error, the writes keep their keys, and the client retries in a second."""
     session = Session()
     with contextlib.suppress(QuorateError):
         await transport.send(session.opening(), Call(OPEN_TIMEOUT))

@@ -1,8 +1,8 @@
 """Puts concurrent calls into shared requests.
 
-A call waits in the queue until a request takes it. The transport fails that request over, and
+A call waits in the queue until a request picks it up. The transport fails that request over, and
 hedges it. Instead of backing off, the request ends, and its calls return to the queue later, so
-that they hold up no others.
+that they block no others.
 """
 
 import asyncio
@@ -23,13 +23,13 @@ from .transport import Attempt, Transport
 
 #: With two open requests, the client prepares one while the cluster works on the other.
 _USUAL_REQUESTS = 2
-#: The most open requests, if the further ones are full.
+#: The maximum number of open requests, if the additional ones are full.
 _MAX_REQUESTS = 8
-#: The most calls in a request.
+#: The maximum number of calls in a request.
 _MAX_CALLS = 128
 #: Up to this many calls are not worth dividing between two requests.
 _MIN_SHARE = 32
-#: The least seconds between two searches for calls whose time is up.
+#: The minimum interval in seconds between two scans for calls that have timed out.
 _EXPIRY_INTERVAL = 0.02
 
 
@@ -49,7 +49,7 @@ class _QueuedCall(Call):
         self.result = result
 
     def inherit(self) -> None:
-        """Takes over what the attempts of its request mean for this call."""
+        """Copies the outcome of the request's attempts to this call."""
         if self.group:
             self.mark_unknown(self.group.age_start())
             self.failure = self.group.failure or self.failure
@@ -60,7 +60,7 @@ class _QueuedCall(Call):
             self.fail(self.last_failure())
 
     def fail(self, last: QuorateError) -> None:
-        # Each caller gets an exception of its own, for its traceback.
+        # Each caller receives an exception of its own, for its traceback.
         self.result.set_exception(self.error(self.operation.alone(), type(last)(last.body)))
 
 

@@ -49,7 +49,7 @@ class AsyncGenerated(AsyncBase):
         return cast(types.MemberAdded, result)
 
     async def compact_storage(self) -> types.MaintenanceStarted:
-        """Starts to remove deleted and purged data from the files of all nodes.
+        """Starts removing deleted and purged data from the files of all nodes.
 
         In `GET /v1/cluster`, `storage.compacting` is true at first. After that, a node is done when
         its `storage.compacted_index` has reached the cluster's `storage.compaction_index`.
@@ -60,10 +60,10 @@ class AsyncGenerated(AsyncBase):
         return cast(types.MaintenanceStarted, result)
 
     async def confirm_time(self, time_ms: int) -> types.TimeConfirmed:
-        """Confirms the time after a leap of the clocks.
+        """Confirms the time after a clock jump.
 
         Log time then follows the clocks again, and all timers up to the new time fire. If the
-        clocks have not leapt, nothing changes.
+        clocks have not jumped, nothing changes.
 
         It needs the role `operator`.
 
@@ -279,7 +279,7 @@ class AsyncGenerated(AsyncBase):
         return cast(types.TimeZoneRules, result)
 
     async def verify_storage(self) -> types.MaintenanceStarted:
-        """Starts to verify the files of all nodes.
+        """Starts verifying the files of all nodes.
 
         Each node reads its whole state at one log index, and repairs any damage from its peers. It
         is done when `storage.verification.index` in its entry of `GET /v1/cluster` has reached
@@ -397,7 +397,7 @@ class AsyncGenerated(AsyncBase):
         """Suspends a machine.
 
         Until it is resumed, its timers, tasks, messages and children wait, and it rejects
-        proposals. Use it to stop a machine that has run away. Reads still work.
+        proposals. Use it to stop a runaway machine. Reads still work.
 
         It needs the role `operator`. An idempotency key makes its retries safe.
 
@@ -507,9 +507,9 @@ class AsyncGenerated(AsyncBase):
         code_verifier: str,
         redirect_uri: str,
     ) -> types.SignInTokens:
-        """Exchanges an authorization code for a person's tokens.
+        """Exchanges an authorization code for a user's tokens.
 
-        The node passes the code on to the identity provider, with the client secret if it has one.
+        The node forwards the code to the identity provider, with the client secret if it has one.
 
         It needs no credentials, and is not retried after an unknown outcome.
 
@@ -550,9 +550,9 @@ class AsyncGenerated(AsyncBase):
         return cast(types.Access, result)
 
     async def refresh_sign_in(self, refresh_token: str) -> types.SignInTokens:
-        """Renews a person's tokens.
+        """Renews a user's tokens.
 
-        The node passes the request on to the identity provider, with the client secret if it has
+        The node forwards the request to the identity provider, with the client secret if it has
         one.
 
         It needs no credentials, and is not retried after an unknown outcome.
@@ -682,10 +682,10 @@ class AsyncGenerated(AsyncBase):
         *,
         task: str | None = None,
     ) -> types.TasksRetried:
-        """Runs tasks now that wait for a retry.
+        """Immediatelies retry tasks that are in backoff.
 
-        This ends their delays, and lets suspects run together again. They keep their inputs and
-        their counts of attempts. To run a failed task, retry its incident.
+        This ends their backoff, and lets suspects run concurrently again. They keep their inputs
+        and their counts of attempts. To run a failed task, retry its incident.
 
         It needs the role `operator`. An idempotency key makes its retries safe.
 

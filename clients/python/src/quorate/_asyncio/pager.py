@@ -1,4 +1,4 @@
-"""Paged lists."""
+"""Pagination."""
 
 from collections import deque
 from collections.abc import AsyncIterator, Callable, Mapping

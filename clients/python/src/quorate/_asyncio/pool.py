@@ -14,7 +14,7 @@ from .._transport.http import CHUNK_BYTES, MAX_IDLE, MAX_IDLE_TIME
 from .._transport.settings import Endpoint
 from .._transport.tls import Certificates, context_for
 
-#: The most short calls in progress, besides those that share requests.
+#: The maximum number of short calls in progress, besides those that share requests.
 _MAX_CALLS = 64
 #: The seconds after which the next address of a host is tried as well (RFC 8305).
 _HAPPY_EYEBALLS_DELAY = 0.25
@@ -24,7 +24,7 @@ class Receiver(Protocol):
     """The user of a connection."""
 
     def on_data(self, data: bytes | memoryview) -> None:
-        """Gets the next bytes, or none at the end. They are valid only during the call."""
+        """Receives the next bytes, or none at the end. They are valid only during the call."""
 
     def on_error(self, error: Exception) -> None:
         """The connection is broken."""
@@ -87,7 +87,7 @@ class Pool:
     def _reset(self, loop: asyncio.AbstractEventLoop | None) -> None:
         self._loop = loop
         self._idle: list[list[Connection]] = [[] for _ in self.endpoints]
-        #: Those who have a connection, or are opening one.
+        #: The number of callers that hold a connection or are opening one.
         self.receivers: set[Receiver] = set()
         self.calls = asyncio.Semaphore(_MAX_CALLS)
 
@@ -122,7 +122,7 @@ class Pool:
         )
         if not connection.is_reusable(tls):
             connection.close()
-            raise ConnectionError("the connection was closed at once")
+            raise ConnectionError("the connection was closed immediately")
         return connection
 
     def release(self, connection: Connection, *, reuse: bool) -> None:

@@ -147,8 +147,8 @@ class Transport(BaseTransport):
     async def send_until_backoff(self, request: Request, call: Call) -> Attempt | None:
         """Returns the final attempt, or `None` if the call must back off or its time is up.
 
-        The next attempt starts at once after a failure, and beside the open attempts if they are
-        silent for too long.
+        The next attempt starts immediately after a failure, or in parallel with the open attempts
+        if they are silent for too long.
         """
         max_in_flight = len(self.endpoints) if request.idempotent else 1
         in_flight: list[Attempt] = []

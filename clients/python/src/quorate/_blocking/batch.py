@@ -25,7 +25,7 @@ from .transport import Transport
 
 
 def open_session(transport: Transport) -> None:
-    """After an error the writes keep their keys, and the next second brings another attempt."""
+    """After an error, the writes keep their keys, and the client retries in a second."""
     session = Session()
     with contextlib.suppress(QuorateError):
         transport.send(session.opening(), Call(OPEN_TIMEOUT))

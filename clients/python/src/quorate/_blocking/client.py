@@ -31,9 +31,9 @@ class Client(Operations):
     Share one between all threads (`Client`) or tasks (`AsyncClient`), and use it as a context
     manager to close it. A `Client` may be created, and used, before a fork.
 
-    A call fails over between nodes until it succeeds or times out. Each write has an idempotency
-    key, so it is applied at most once. A write that is cancelled, or interrupted by Ctrl-C, may or
-    may not have been applied.
+    A call retries, with failover between nodes, until it succeeds or times out. Each write has an
+    idempotency key, so it is applied at most once. A write that is cancelled, or interrupted by
+    Ctrl-C, may or may not have been applied.
 
     Args:
         endpoints: The addresses of nodes, as a list or separated by commas. Defaults to
@@ -41,12 +41,13 @@ class Client(Operations):
         token: A bearer token. Defaults to QUORATE_TOKEN.
         certs: A directory with `ca.crt`, and optionally `tls.crt` and `tls.key`. It enables TLS,
             and the files are reloaded when they change. Defaults to QUORATE_CERTS.
-        expect_cluster: The name of the cluster. In any other, calls fail with the code
+        expect_cluster: The name of the cluster. In any other cluster, calls fail with the code
             "wrong_cluster", and have no effect. Defaults to QUORATE_EXPECT_CLUSTER.
-        timeout: The most seconds for a call, including retries. Defaults to QUORATE_TIMEOUT, or 30.
+        timeout: The timeout of a call in seconds, including retries. Defaults to QUORATE_TIMEOUT,
+            or 30.
         actor: The user or service behind the writes, for the history.
-        max_queued_calls: The most waits in progress, and the most writes or reads of an
-            `AsyncClient` that wait for a request. A further one fails with the code "overloaded".
+        max_queued_calls: The maximum number of waits in progress, and of queued writes or reads of
+            an `AsyncClient`. Calls beyond it fail with the code "overloaded".
 
     Raises:
         ValueError: A setting is invalid.
@@ -85,9 +86,9 @@ class Client(Operations):
         """Returns a client with other settings. It shares the connections, so closing closes both.
 
         Args:
-            timeout: The most seconds for a call.
+            timeout: The timeout of a call in seconds.
             actor: The user or service behind the writes.
-            consistency: With "stale", reads do not ask the leader and may miss recent commits.
+            consistency: With "stale", reads do not contact the leader and may miss recent commits.
         """
         client = copy.copy(self)
         client._timeout = self._timeout if timeout is None else parse_timeout(timeout)
@@ -109,7 +110,7 @@ class Client(Operations):
         context: bool = True,
         position: str | None = None,
     ) -> Watch[StateT, ContextT]:
-        """Watches the feed. It is connected when this returns, so it sees every later change.
+        """Watches the change feed. It connects before it returns, so it misses no later change.
 
         `prefix`, `where`, `params` and `departures` need `machine`, and leave out the events about
         incidents and definitions.
@@ -119,13 +120,13 @@ class Client(Operations):
             id: Only the changes of this instance.
             prefix: Only the changes of instances whose id starts with this text.
             state: Only the changes that lead into this state or its descendants.
-            where: Only the changes after which this expression holds. It can read only `ctx`, `id`
-                and the state.
+            where: Only the changes after which this expression is true. It can read only `ctx`,
+                `id` and the state.
             params: The bound parameters of `where`, as in `list`.
             departures: Whether to add each change with which an instance stops matching. It has
                 `departed`, and no context.
             incidents: Only the events about incidents. It cannot be combined with `state`.
-            context: Whether the changes have their contexts, which can be much larger.
+            context: Whether the changes include their contexts, which can be much larger.
             position: Start after this position, at this UTC time, or at "oldest" instead.
         """
         name = None if machine is None else name_of(machine)
@@ -161,7 +162,7 @@ class Client(Operations):
         pages = self._pages(route, "instances", page_size, **query)
         rows: dict[str, types.InstanceSummary[StateT, ContextT]] = {}
         for row in pages:
-            # An instance that has moved to a later page keeps only its later place.
+            # An instance that has moved to a later page keeps only its later position.
             rows.pop(row["id"], None)
             rows[row["id"]] = row
         position = pages.position or "oldest"
@@ -185,12 +186,13 @@ class Client(Operations):
 
         Args:
             machine: The machine whose tasks it runs. The worker's `machine` adds further ones.
-            concurrency: The most handlers that run at once.
-            name: What operators see as the start of its id. Defaults to the name of the host.
+            concurrency: The maximum number of handlers that run concurrently.
+            name: The prefix of the worker id, which operators see. Defaults to the name of the
+                host.
             key: Only tasks whose `key` has this value.
-            stop_timeout: The seconds after `stop` at which the remaining handlers are cancelled.
-            on_error: Gets each error that does not end the worker, and its task or `None`. It is
-                called from any thread, and must not block. By default, the errors go to the logger
+            stop_timeout: The grace period in seconds after `stop`, before handlers are cancelled.
+            on_error: Receives each non-fatal error, and its task or `None`. It is called from any
+                thread, and must not block. By default, the errors go to the logger
                 "quorate.worker".
         """
         settings = Settings(

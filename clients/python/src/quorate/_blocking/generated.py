@@ -50,7 +50,7 @@ class Generated(Base):
         return cast(types.MemberAdded, result)
 
     def compact_storage(self) -> types.MaintenanceStarted:
-        """Starts to remove deleted and purged data from the files of all nodes.
+        """Starts removing deleted and purged data from the files of all nodes.
 
         In `GET /v1/cluster`, `storage.compacting` is true at first. After that, a node is done when
         its `storage.compacted_index` has reached the cluster's `storage.compaction_index`.
@@ -61,10 +61,10 @@ class Generated(Base):
         return cast(types.MaintenanceStarted, result)
 
     def confirm_time(self, time_ms: int) -> types.TimeConfirmed:
-        """Confirms the time after a leap of the clocks.
+        """Confirms the time after a clock jump.
 
         Log time then follows the clocks again, and all timers up to the new time fire. If the
-        clocks have not leapt, nothing changes.
+        clocks have not jumped, nothing changes.
 
         It needs the role `operator`.
 
@@ -280,7 +280,7 @@ class Generated(Base):
         return cast(types.TimeZoneRules, result)
 
     def verify_storage(self) -> types.MaintenanceStarted:
-        """Starts to verify the files of all nodes.
+        """Starts verifying the files of all nodes.
 
         Each node reads its whole state at one log index, and repairs any damage from its peers. It
         is done when `storage.verification.index` in its entry of `GET /v1/cluster` has reached
@@ -398,7 +398,7 @@ class Generated(Base):
         """Suspends a machine.
 
         Until it is resumed, its timers, tasks, messages and children wait, and it rejects
-        proposals. Use it to stop a machine that has run away. Reads still work.
+        proposals. Use it to stop a runaway machine. Reads still work.
 
         It needs the role `operator`. An idempotency key makes its retries safe.
 
@@ -508,9 +508,9 @@ class Generated(Base):
         code_verifier: str,
         redirect_uri: str,
     ) -> types.SignInTokens:
-        """Exchanges an authorization code for a person's tokens.
+        """Exchanges an authorization code for a user's tokens.
 
-        The node passes the code on to the identity provider, with the client secret if it has one.
+        The node forwards the code to the identity provider, with the client secret if it has one.
 
         It needs no credentials, and is not retried after an unknown outcome.
 
@@ -551,9 +551,9 @@ class Generated(Base):
         return cast(types.Access, result)
 
     def refresh_sign_in(self, refresh_token: str) -> types.SignInTokens:
-        """Renews a person's tokens.
+        """Renews a user's tokens.
 
-        The node passes the request on to the identity provider, with the client secret if it has
+        The node forwards the request to the identity provider, with the client secret if it has
         one.
 
         It needs no credentials, and is not retried after an unknown outcome.
@@ -683,10 +683,10 @@ class Generated(Base):
         *,
         task: str | None = None,
     ) -> types.TasksRetried:
-        """Runs tasks now that wait for a retry.
+        """Immediatelies retry tasks that are in backoff.
 
-        This ends their delays, and lets suspects run together again. They keep their inputs and
-        their counts of attempts. To run a failed task, retry its incident.
+        This ends their backoff, and lets suspects run concurrently again. They keep their inputs
+        and their counts of attempts. To run a failed task, retry its incident.
 
         It needs the role `operator`. An idempotency key makes its retries safe.
 

@@ -51,13 +51,13 @@ from .pager import Pager
 from .runtime import run_blocking, sleep
 from .stream import StreamReader
 
-#: The seconds before a transaction that completes a task is sent again.
+#: The delay in seconds before a transaction that completes a task is retried.
 _COMPLETION_PAUSE = 0.5
 #: A node writes its state to disk before it sends the first byte of a backup.
 _BACKUP_WAIT = 600.0
-#: The seconds of a follower's long poll. They are few, because a paused node looks idle.
+#: The timeout of a follower's long poll, in seconds. It is short: a paused node looks idle.
 _FOLLOW_WAIT = 5.0
-#: The seconds between two reads of a running bulk job.
+#: The polling interval for a running bulk job, in seconds.
 _JOB_POLL_INTERVAL = 0.2
 
 
@@ -144,7 +144,7 @@ class Operations(Generated):
             context: The context for `create`.
             key: An idempotency key, if your application may repeat this call.
             force: An operator's reason for setting `to` although no transition leads there.
-            skip_undo: With `force`: whether logged effects may be neither committed nor undone.
+            skip_undo: With `force`: whether to allow skipping the compensation in the undo log.
             explain: Whether to trace the proposal through the cluster.
 
         Raises:
@@ -391,9 +391,9 @@ class Operations(Generated):
         With `purge`, an operator also erases its events and data, even if it was deleted earlier.
 
         Raises:
-            ConflictError: Its state is not final, and `force` does not give an operator's reason.
-                Or its undo log has entries, and `skip_undo` does not let an operator discard them.
-                Or it has changed since it had `etag`.
+            ConflictError: The state is not final and `force` (an operator's reason) is not set, the
+                undo log has entries and `skip_undo` is not set, or the instance has changed since
+                `etag`.
         """
         route = _machine(machine, "instances", id)
         forced = None if force is None else True
@@ -447,13 +447,13 @@ class Operations(Generated):
         context: bool = False,
         page_size: int = PAGE_SIZE,
     ) -> Iterator[types.InstanceSummary[StateT, ContextT]]:
-        """Yields the instances of a machine. A list of several pages is not a snapshot.
+        """Yields a machine's instances, with automatic pagination. This is not a snapshot.
 
         Args:
             machine: The machine.
             prefix: Only instances whose id starts with this text.
             state: Only instances in this state or its descendants.
-            where: Only instances for which this expression holds, such as `ctx.amount > $least`.
+            where: Only instances for which this expression is true, such as `ctx.amount > $least`.
                 Pass values in `params`, never in this text.
             params: The bound parameters of `where`, such as `{"least": 100}`. Read a `datetime`,
                 which needs a time zone, as `timestamp($x)`, and a `timedelta` as `duration($x)`.
@@ -463,7 +463,7 @@ class Operations(Generated):
                 index that serves the filter: by id without a filter, and oldest first for `state`
                 or `older_than`.
             context: Whether to include the context of each instance.
-            page_size: The most instances to fetch at a time, from 1 to 1,000.
+            page_size: The maximum number of instances to fetch at a time, from 1 to 1,000.
 
         Raises:
             QuorateError: With the code "invalid_argument" if no index serves the order, or if a
@@ -500,7 +500,7 @@ class Operations(Generated):
     def count(
         self, machine: AnyMachine, *, where: str | None = None, params: Params | None = None
     ) -> types.Count:
-        """Counts the instances of a machine by state, or those for which `where` holds."""
+        """Counts the instances of a machine by state, or those that match `where`."""
         result = self._read(_machine(machine, "count"), where=where, where_params=bind(params))
         return cast(types.Count, result)
 
@@ -532,7 +532,7 @@ class Operations(Generated):
     def abandon(
         self, machine: AnyMachine, id: str, *, key: str | None = None
     ) -> types.AbandonmentAbandoned:
-        """Lets a child run on without its parent, which takes it as failed. Needs an operator.
+        """Detaches a child, which keeps running. Its parent treats it as failed. Needs an operator.
 
         Raises:
             ConflictError: The instance has no parent.
@@ -571,7 +571,7 @@ class Operations(Generated):
             id: Only changes of this instance.
             state: Only changes that lead into this state or its descendants.
             incidents: Only the events about incidents. It cannot be combined with `state`.
-            limit: The most changes to return, from 1 to 1,000.
+            limit: The maximum number of changes to return, from 1 to 1,000.
         """
         name = None if machine is None else name_of(machine)
         query = present(machine=name, id=id, state=state, incidents=incidents or None, limit=limit)
@@ -593,7 +593,7 @@ class Operations(Generated):
             machine: The machine of the instance.
             id: The id of the instance.
             states: The states. By default, any final state without `error`.
-            wait: The most seconds to wait. By default there is no limit.
+            wait: The maximum wait in seconds. By default there is no limit.
             position: A position in the feed, or a UTC time, from which earlier changes count too.
                 With the `etag` of a write, that change counts, and all later ones.
             ignore_incidents: Whether to keep waiting although there is an incident.
@@ -679,13 +679,14 @@ class Operations(Generated):
             id: The id of the instance.
             stream: The stream.
             items: 1 to 1,000 items, of at most 256 KiB of JSON each, and 512 KiB together.
-            lease: For a worker of your own: the lease of the attempt that the items belong to.
+            lease: For a custom worker: the lease of the attempt that the items belong to.
             key: An idempotency key, if your application may repeat this call.
 
         Raises:
             NotFoundError: The instance or the stream does not exist.
             LeaseLostError: The attempt has ended, has timed out or was cancelled.
-            RejectedError: An item does not fit the stream, or the instance is in a final state.
+            RejectedError: An item does not match the stream's schema, or the instance is in a final
+                state.
         """
         body = present(items=item_list(items), lease=lease)
         write = Write(
@@ -708,9 +709,9 @@ class Operations(Generated):
         follow: bool = False,
         page_size: int = PAGE_SIZE,
     ) -> StreamReader[ItemT]:
-        """Yields the records of a stream, and moves to another node when its own fails.
+        """Yields the records of a stream, and fails over to another node if necessary.
 
-        A record has an `item`, or says how an `attempt` that has appended items has `ended`.
+        A record has either an `item`, or an `attempt` that appended items and how it `ended`.
 
         Args:
             machine: The machine of the instance.
@@ -719,15 +720,16 @@ class Operations(Generated):
             offset: The first record, or "oldest" for the first that has not expired. Defaults to 0.
             after: Instead of `offset`, the `cursor` of an earlier reader or of a page.
             follow: Whether to wait for further records until the stream ends. The reader's `end`
-                then says why it has.
-            page_size: The most records to fetch at a time, from 1 to 1,000.
+                then gives the reason.
+            page_size: The maximum number of records to fetch at a time, from 1 to 1,000.
         """
         if offset is not None and after is not None:
             raise ValueError("pass either `offset` or `after`")
 
         def fetch(cursor: str | None) -> types.StreamPage[ItemT]:
             start = offset if cursor is None else None
-            # Get a cursor first: the retry of a long poll could reach a new instance with this id.
+            # Fetch a cursor first: the retry of a long poll could reach a new instance with this
+            # id.
             wait = _FOLLOW_WAIT if follow and cursor else 0
             return self.read_stream_page(
                 machine, id, stream, offset=start, after=cursor, limit=page_size, wait=wait
@@ -786,8 +788,8 @@ class Operations(Generated):
             machine: The machine.
             worker: An id that no other running worker has.
             tasks: The names of the tasks.
-            max: The most tasks to lease, from 1 to 1,000.
-            wait: The most seconds to wait for a task. A poll with reports never waits.
+            max: The maximum number of tasks to lease, from 1 to 1,000.
+            wait: The long-poll timeout in seconds. A poll with reports never waits.
             task_key: Only tasks whose `key` has this value.
             reports: As for `report_tasks`.
             key: An idempotency key, if your application may repeat this call.
@@ -897,7 +899,7 @@ class Operations(Generated):
             state: Only those whose work belongs to this state or its descendants.
             name: Only those of the invocation, the timer or the event with this name.
             code: Only those whose error has this code.
-            page_size: The most incidents to fetch at a time, from 1 to 1,000.
+            page_size: The maximum number of incidents to fetch at a time, from 1 to 1,000.
         """
         query = present(instance=instance, kind=kind, state=state, name=name, code=code)
         return self._pages(_machine(machine, "incidents"), "incidents", page_size, **query)
@@ -924,7 +926,7 @@ class Operations(Generated):
         return cast(types.IncidentList, page)
 
     def list_waiting(self, machine: AnyMachine) -> Iterator[types.WaitingWork]:
-        """Yields the work that goes on by itself once its `reason` has passed, oldest first."""
+        """Yields the work that is blocked by a transient `reason`, oldest first."""
         return self._pages(_machine(machine, "waiting"), "waiting")
 
     def retry_incidents(
@@ -939,7 +941,7 @@ class Operations(Generated):
         key: str | None = None,
         wait: bool = True,
     ) -> types.BulkJob:
-        """Tries the work of incidents again. A task gets a fresh set of attempts.
+        """Retries the failed work of incidents. A task receives a fresh set of attempts.
 
         It needs an operator, and starts a job as `bulk` does.
 
@@ -948,10 +950,10 @@ class Operations(Generated):
             ids: The ids of at most 1,000 incidents.
             filter: Instead of `ids`, the conditions of `list_incidents`, such as
                 `{"name": "charge", "code": "timeout"}`. `{}` selects all incidents.
-            rerun: Whether to repeat work that has been done: to run a handler again whose output
-                does not fit, or to replace a deleted child.
+            rerun: Whether to repeat work that has been done: to run a handler again whose output is
+                invalid, or to replace a deleted child.
             input: With one id, the input with which its task or child runs again.
-            dry_run: Whether only to find out what would happen.
+            dry_run: Whether to only report what would happen.
             key: As in `bulk`.
             wait: As in `bulk`.
 
@@ -989,7 +991,7 @@ class Operations(Generated):
         key: str | None = None,
         wait: bool = True,
     ) -> types.BulkJob:
-        """Gives up the work of incidents, except where an instance would then wait for ever.
+        """Discards the failed work of incidents, unless an instance would then wait forever.
 
         The arguments and the result are those of `retry_incidents`.
         """
@@ -1005,7 +1007,7 @@ class Operations(Generated):
         key: str | None = None,
         wait: bool = True,
     ) -> types.BulkJob:
-        """Runs all tasks now that wait for a retry, or those with the name `task`.
+        """Immediately retries all tasks that are in backoff, or those with the name `task`.
 
         It needs an operator, and starts a job as `bulk` does.
         """
@@ -1039,11 +1041,11 @@ class Operations(Generated):
         dry_run: bool = False,
         rollback: bool = False,
     ) -> types.Deployment:
-        """Applies definitions as one step: all of them, or none.
+        """Applies definitions atomically: all of them, or none.
 
         Args:
             definitions: Each is TOML or JSON text, or a mapping.
-            force: Apply them in spite of `breaks`. What then does not fit becomes an incident.
+            force: Apply them despite `breaks`. Incompatible work then becomes an incident.
             dry_run: Only return the plan. Its `breaks` are then not raised.
             rollback: Add each superseded definition again, as the next version of its machine.
 
@@ -1091,8 +1093,8 @@ class Operations(Generated):
         """Deletes a machine.
 
         Raises:
-            ConflictError: It has instances. Without `force`, also if another machine names it,
-                or its messages are on their way.
+            ConflictError: It has instances. Without `force`, also if another machine refers to it,
+                or its messages are still in flight.
         """
         result = self._write("DELETE", _machine(machine), force=force or None)
         return cast(types.DeletionDeletedMachineDeleted, result)
@@ -1114,19 +1116,20 @@ class Operations(Generated):
     ) -> types.BulkJob:
         """Migrates instances to the latest version.
 
-        It needs a definer, and starts a job as `bulk` does.
+        It needs the role `definer`, and starts a job as `bulk` does.
 
         Args:
             machine: The machine.
             version: The version that must be the latest.
             where: An expression that an instance must satisfy in its old version.
             params: The bound parameters of `where`, as in `list`.
-            limit: The most instances to migrate. With it, only unfinished ones are selected.
+            limit: The maximum number of instances to migrate. With it, only unfinished ones are
+                selected.
             restart: Whether an invocation that cannot continue may start again, which
                 repeats its work.
-            force: Whether work that does not fit may be cancelled, or become an incident.
+            force: Whether incompatible work may be cancelled, or become an incident.
             allow_data_loss: Whether values of the context may be dropped or reset.
-            dry_run: Whether only to find out what would happen.
+            dry_run: Whether to only report what would happen.
             key: As in `bulk`.
             wait: As in `bulk`.
 
@@ -1165,7 +1168,7 @@ class Operations(Generated):
     def backup(self, file: str | os.PathLike[str]) -> int:
         """Saves a backup with every acknowledged write, and returns its size in bytes.
 
-        The file appears, or is replaced, only once it is complete and on disk. A node gets ten
+        The file appears, or is replaced, only once it is complete and on disk. A node has ten
         minutes to begin its response.
         """
         target = Path(file)

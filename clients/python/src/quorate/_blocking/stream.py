@@ -10,10 +10,10 @@ from .runtime import Lock, Returns
 
 
 class StreamReader(Iterator[types.StreamRecord[ItemT]]):
-    """Yields each record of a stream once and in order. It needs no closing.
+    """Yields each record of a stream once and in order. It does not need to be closed.
 
     Iteration raises the errors of `read_stream_page`. After an `UnavailableError` or a
-    cancellation, you can go on iterating without missing a record.
+    cancellation, you can continue iterating without missing a record.
     """
 
     def __init__(
@@ -32,7 +32,7 @@ class StreamReader(Iterator[types.StreamRecord[ItemT]]):
 
     @property
     def cursor(self) -> str | None:
-        """Pass this as `after` to go on with the next record. It is set once a page is read."""
+        """Pass this as `after` to resume at the next record. It is set once a page is read."""
         if not self._page_cursor or not self._records:
             return self._page_cursor
         # A cursor ends with the offset of the next record.

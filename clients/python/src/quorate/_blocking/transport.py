@@ -18,7 +18,7 @@ class Attempt(BaseAttempt):
         super().__init__(index, pool.endpoints[index], request)
         self._pool = pool
         self._connection = pool.acquire(index)
-        #: Taken for good by the thread that gives the connection back.
+        #: Acquired, and never released, by the thread that returns the connection to the pool.
         self._released = Lock()
 
     def run(self, message: bytes, idle_timeout: float, deadline: float) -> None:

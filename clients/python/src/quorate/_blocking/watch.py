@@ -18,7 +18,7 @@ from .runtime import Lock, sleep
 from .transport import Attempt, Transport
 
 _MAX_EVENT_BYTES = 64 << 20
-#: After any other error, the next node decides whether the watch may go on.
+#: After any other error, the next node decides whether the watch may continue.
 _FINAL = ("compacted", "invalid_response")
 
 
@@ -60,11 +60,11 @@ def _check_size(text: bytes) -> None:
 
 
 class Watch(Generic[StateT, ContextT]):
-    """Yields each change once and in order, and moves to another node when its own fails.
+    """Yields each change once and in order, and fails over to another node if necessary.
 
     Iteration raises `UnavailableError` if no node has served the feed for the client's timeout, and
     `CompactedError` if the changes that come next are no longer retained. After the former, or
-    after a cancellation or Ctrl-C, you can go on iterating without missing a change.
+    after a cancellation or Ctrl-C, you can continue iterating without missing a change.
     """
 
     def __init__(
@@ -83,7 +83,7 @@ class Watch(Generic[StateT, ContextT]):
 
     @property
     def position(self) -> str:
-        """Where the watch is. A new watch from this position goes on with the next change."""
+        """The position in the feed. A new watch from this position resumes at the next change."""
         assert self._position is not None
         return self._position
 
@@ -128,7 +128,7 @@ class Watch(Generic[StateT, ContextT]):
                     raise
                 outage = outage or Call(self._timeout)
                 self._transport.on_failure(outage, stream.attempt, error)
-                # The watches of a node that stops should not all reconnect at once.
+                # The watches of a node that stops should not all reconnect at the same time.
                 sleep(random.uniform(0, 0.1))
         self._disconnect()
         raise StopIteration

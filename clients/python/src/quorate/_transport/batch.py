@@ -12,11 +12,11 @@ from .retry import BaseAttempt, Call
 from .sessions import Numbered
 
 NDJSON_HEADERS = {"Content-Type": "application/x-ndjson"}
-#: The most lines, reads, waits, tasks, reports or renewals in one request.
+#: The maximum number of lines, reads, waits, tasks, reports or renewals in one request.
 MAX_BATCH = 1000
-#: This size passes the default limit of nginx, and uploads in time on a slow link.
+#: This size is within the default limit of nginx, and uploads in time on a slow link.
 MAX_REQUEST_BYTES = 256 << 10
-#: Room for what is added to an item: a separator, and an age.
+#: The bytes reserved for what is added to an item: a separator, and an age.
 _ITEM_OVERHEAD = 24
 #: Ends a line until it has its request id, which is no longer than this.
 _NO_ID = b',"request":"%b"}' % (b"0" * 72)
@@ -63,7 +63,7 @@ class Line:
         self.last: Mapping[str, Any] | None = None
 
     def identify(self, numbered: Numbered | None) -> None:
-        """Adds a request id. The later a number is taken, the more it can acknowledge."""
+        """Adds a request id. The later a number is assigned, the more it can acknowledge."""
         field = f'"request":"{numbered.request}"' if numbered else f'"key":"{random_id()}"'
         self.json = b"%b,%b}" % (self.json.removesuffix(_NO_ID), field.encode())
         self.numbered = numbered

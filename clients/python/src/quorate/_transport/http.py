@@ -11,7 +11,7 @@ from .settings import Endpoint
 MAX_IDLE_TIME = 20.0
 #: The most idle connections to a node.
 MAX_IDLE = 64
-#: The most bytes in one read from a socket.
+#: The maximum number of bytes in one read from a socket.
 CHUNK_BYTES = 64 << 10
 _MAX_HEAD_BYTES = 64 << 10
 
@@ -48,7 +48,7 @@ class Response:
         self._parser = httptools.HttpResponseParser(self)
 
     def feed(self, data: bytes | memoryview) -> None:
-        """Takes the next bytes of an incomplete response, or none if the connection has ended.
+        """Parses the next bytes of an incomplete response, or none if the connection has ended.
 
         Raises:
             ConnectionError: The response is invalid, or has been cut short.

@@ -29,7 +29,7 @@ _MIN_RETRY_TIME = 0.2
 
 
 def max_backoff(rounds: int) -> float:
-    """The most seconds to wait after this many rounds have failed."""
+    """The maximum number of seconds to wait after this many rounds have failed."""
     return min(0.5, 0.01 * (1 << min(rounds, 6)))
 
 
@@ -231,7 +231,7 @@ class BaseTransport:
         """Records the end of an attempt. Returns whether it also ends the call."""
         failure, retry = attempt.failure()
         call.last_status = attempt.response.status
-        # Even from a proxy, 413 means that no node has got the request.
+        # Even from a proxy, 413 means that no node has received the request.
         if failure and failure.applied == "unknown" and call.last_status != 413:
             call.mark_unknown(attempt.started)
         if failure and retry:

@@ -7,7 +7,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from urllib.parse import urlsplit
 
-#: The most bytes of the calls in one queue.
+#: The maximum number of bytes of the calls in one queue.
 MAX_QUEUED_BYTES = 64 << 20
 _DEFAULT_PORT = 7480
 _URL_PORTS = {"http": 80, "https": 443}

@@ -18,7 +18,7 @@ from .request import (
 )
 from .retry import BaseAttempt
 
-#: The answer to a read for which the response had no room.
+#: The answer to a read that exceeded the size limit of the response.
 UNPROCESSED: Mapping[str, Any] = {"unprocessed": True}
 
 
@@ -42,10 +42,10 @@ class Shareable(ABC):
 
     @abstractmethod
     def answers(self, attempt: BaseAttempt, count: int) -> Sequence[Mapping[str, Any]]:
-        """For each item, the body of the response that it would have got alone.
+        """For each item, the body of the response that it would have received alone.
 
         Raises:
-            QuorateError: The response does not fit the request.
+            QuorateError: The response does not match the request.
         """
 
 

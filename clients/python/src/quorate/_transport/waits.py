@@ -1,9 +1,9 @@
 """Which waits go into which request to `POST /v1/waits`, and what its response means for them.
 
 A wait cannot be added to an open request, so there are three lanes, whose requests differ in
-length. A free lane takes all waits that no longer lane has. So a lone wait leaves at once, a new
-one is soon observed, and old ones cost few requests. If two lanes have a wait, the first answer
-counts. Times are those of `monotonic`.
+length. A free lane collects all waits that no longer lane has. So a single wait is sent
+immediately, a new one is soon observed, and old ones cost few requests. If two lanes have a wait,
+the first answer counts. Times are those of `monotonic`.
 """
 
 import math
@@ -92,7 +92,7 @@ class Wait:
             self.expire(now)
 
     def is_candidate(self, lane: int) -> bool:
-        """Whether this lane takes the wait when it is free."""
+        """Whether this lane collects the wait when it is free."""
         # Without `from`, a second request would start later than the first, and could leave a gap.
         if self.requests and self._position is None:
             return False
@@ -255,7 +255,7 @@ class Lanes:
             self._uncovered = {wait: None for wait in self._uncovered if 0 not in wait.requests}
 
     def on_data(self, request: WaitRequest, chunk: bytes) -> None:
-        """Takes a part of a response. Raises the `QuorateError` that ends it early."""
+        """Processes a part of a response. Raises the `QuorateError` that ends it early."""
         updates = request.parse_lines(chunk)
         now = monotonic()
         with self._lock:
@@ -298,7 +298,7 @@ class Lanes:
                 self._uncovered[wait] = None
 
     def on_error(self, request: WaitRequest, error: Exception) -> None:
-        """Takes an error of a whole request."""
+        """Handles an error of a whole request."""
         with self._lock:
             if request.last_status == 413 and len(request.waits) > 1:
                 self._max_request_bytes = len(request.request.body) // 2

@@ -23,7 +23,7 @@ from .problems import warn
 from .settings import Settings
 from .threads import Threads
 
-#: The most seconds before an append is sent again.
+#: The maximum number of seconds before an append is sent again.
 _RETRY_PAUSE = 0.5
 #: While all appends pause, the seconds between two looks for a new one.
 _CHECK_INTERVAL = 0.02
@@ -81,7 +81,7 @@ class Appends:
         self._settings = settings
         self._threads = Threads("quorate-appends")
         self._lock = threading.Lock()
-        #: Those that have appends, in the order in which they get their turn.
+        #: The attempts that have appends, in round-robin order.
         self._writers: dict[Writer, None] = {}
         self._queued_bytes = 0
         self._is_sending = False

@@ -24,7 +24,7 @@ _POLL_WAIT = 1.0
 #: If the leader is paused, a request for cancellations has moved on to another node by about the
 #: time that a new leader can cancel anything.
 _CANCELLATIONS_WAIT = 0.5
-#: Besides unavailability, the errors that can pass without anybody changing the worker.
+#: The transient errors other than unavailability. They can clear without a change to the worker.
 _PASSING = ("cost_exceeded", "invalid_response", "quota_exceeded", "request_timeout")
 #: The errors that a single output or progress can cause for a whole request.
 _REFUSED = ("invalid_argument", "too_large")
@@ -84,7 +84,7 @@ class Job:
 class Connections:
     """Sends the requests of a worker.
 
-    They are retried through any outage, until `close`, and raise only errors that will not pass.
+    They are retried through any outage, until `close`, and raise only permanent errors.
     """
 
     def __init__(self, client: BaseTransport, settings: Settings) -> None:
@@ -137,12 +137,12 @@ class Connections:
                     isinstance(error, UnavailableError) or error.code in _PASSING or is_expired
                 ):
                     raise
-                # An unanswered poll may have leased tasks, which only a retry with its key gets.
+                # An unanswered poll may have leased tasks, which only a retry with its key returns.
                 # So the key changes only if it would bring the same error again.
                 if is_expired or error.body.get("outcome") == "rejected":
                     exchange.change_key()
                 warn(self._settings, subject, error)
-            # After an outage, the worker has only the length of a lease to get through.
+            # After an outage, the worker has only the length of a lease to reach the cluster.
             time.sleep(random.uniform(0.25, 0.5))
 
 

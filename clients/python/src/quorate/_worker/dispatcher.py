@@ -20,7 +20,8 @@ from .threads import Threads
 
 #: The seconds between two checks of the deadlines.
 _TICK = 0.05
-#: The most seconds that a stopping worker waits for its last poll, and for cancelled handlers.
+#: The maximum number of seconds that a stopping worker waits for its last poll, and for cancelled
+#: handlers.
 _CLEANUP = 5.0
 
 
@@ -44,7 +45,7 @@ class Dispatcher:
         self._lock = threading.Lock()
         self._on_loop = on_loop
         self._inbox: deque[Callable[[], None]] = deque()
-        #: Whether a thread is on its way to the inbox.
+        #: Whether a thread is about to read the inbox.
         self._is_waking = False
         self._threads = Threads("quorate-worker")
         self._ended = threading.Event()

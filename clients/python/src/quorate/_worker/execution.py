@@ -61,8 +61,8 @@ class Execution:
         self.start_by = response.time + left
         self.renewal_due = response.sent + min(self.lease_seconds, left) / 3
         self.timeout_at = monotonic() + leased["timeout_ms"] / 1000
-        #: When the cluster said that the lease had ended. The local clock cannot tell, because all
-        #: leases get their time again after an outage.
+        #: When the cluster said that the lease had ended. The local clock cannot tell, because the
+        #: cluster extends all leases after an outage.
         self.ended = math.inf
         #: When the handler was interrupted.
         self.interrupted = math.inf

@@ -231,7 +231,7 @@ class MachineRun:
             return of_exception(lease, unknown)
         was_interrupted = self._is_past_deadline or not execution.is_held()
         if was_interrupted and isinstance(result, asyncio.CancelledError):
-            # Nobody knows whether the work was done. A lease that expires says just that.
+            # The outcome is unknown, so the worker lets the lease expire, which reports that.
             return None
         # Raising is the usual way to follow a cancellation.
         if not execution.task.cancelled:

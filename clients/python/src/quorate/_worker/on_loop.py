@@ -33,7 +33,7 @@ class OnLoop:
         return threading.get_ident() == self._thread
 
     def start(self, job: Job, on_end: Callable[[Job, Response | None], None]) -> None:
-        """Sends the first request of a job. `on_end` gets no response if that fails."""
+        """Sends the first request of a job. `on_end` receives no response if that fails."""
 
         async def send(exchange: Exchange) -> None:
             call = Call(FAILOVER_AFTER)

@@ -13,7 +13,7 @@ from .threads import Threads
 
 #: Calls the handler of an execution.
 _Call: TypeAlias = Callable[[Execution], Any]
-#: Gets what the handler has returned or raised.
+#: Receives what the handler has returned or raised.
 _OnEnd: TypeAlias = Callable[[Execution, object], None]
 
 
@@ -86,7 +86,7 @@ class Runner:
             result = error
         del self._coroutines[execution]
         # A callback of the task would run only after all other handlers that are ready, which may
-        # compute for a long time. So the coroutine itself passes its outcome on.
+        # compute for a long time. So the coroutine itself forwards its outcome.
         on_end(execution, result)
 
     def _cancel(self, execution: Execution) -> None:

@@ -7,7 +7,7 @@ from typing import Any, TypeAlias, TypeVar
 
 _T = TypeVar("_T")
 
-#: A function, and the callback that gets what it returns or raises.
+#: A function, and the callback that receives what it returns or raises.
 _Work: TypeAlias = tuple[Callable[[], object], Callable[[Any], object]]
 
 
@@ -47,5 +47,5 @@ class Threads:
                 result = error
             self._idle.append(None)
             on_end(result)
-        # Pass the end on to the next thread.
+        # Forward the stop signal to the next thread.
         self._queue.put(None)

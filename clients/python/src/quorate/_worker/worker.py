@@ -88,7 +88,7 @@ class _BaseWorker:
     def task(self, handler: _Function, /) -> _Function: ...
 
     def task(self, name: Any, handler: Any = None, /) -> Any:
-        """Registers the handler of a task. It gets a `Task`, and returns the output.
+        """Registers the handler of a task. It receives a `Task`, and returns the output.
 
         `@worker.task` uses the name of the function. `@worker.task("send-mail")` and
         `worker.task("send-mail", send)` name the task. In place of the name, a `TaskType` from
@@ -117,7 +117,7 @@ class _BaseWorker:
         return handler
 
     def stop(self) -> None:
-        """Tells `run` to start no more handlers, and to return once the others have ended.
+        """Starts a graceful shutdown: `run` starts no more handlers, and returns once all end.
 
         It does not wait, and may be called from any thread, a handler or a signal handler.
         """
@@ -155,19 +155,19 @@ class Worker(_BaseWorker):
 
         worker.run()
 
-    Problems that do not end it go to `on_error`, or else to the logger "quorate.worker".
+    Non-fatal errors go to `on_error`, or else to the logger "quorate.worker".
     """
 
     _runs_coroutines = False
 
     def run(self) -> None:
-        """Works until `stop` is called. It waits out outages, and waits for unknown tasks.
+        """Runs until `stop` is called. It retries through outages, and waits for unknown tasks.
 
         In the main thread, the first SIGINT or SIGTERM calls `stop`, unless the program has its
         own handler for it. A second one has its usual effect.
 
         Raises:
-            QuorateError: An error that will not pass, such as a missing role.
+            QuorateError: A permanent error, such as a missing role.
         """
         with stop_on_signal(self.stop):
             self._dispatcher(None).run()
@@ -179,10 +179,10 @@ class AsyncWorker(_BaseWorker):
     _runs_coroutines = True
 
     async def run(self) -> None:
-        """Works until `stop` is called. Cancelling it is like `stop` with a `stop_timeout` of 0.
+        """Runs until `stop` is called. Cancelling it is like `stop` with a `stop_timeout` of 0.
 
         Raises:
-            QuorateError: An error that will not pass, such as a missing role.
+            QuorateError: A permanent error, such as a missing role.
         """
         on_loop = OnLoop(self._client_transport)
         dispatcher = self._dispatcher(on_loop)
@@ -196,7 +196,7 @@ class AsyncWorker(_BaseWorker):
             else:
                 result.set_result(None)
 
-        # `asyncio.to_thread` would occupy one of the loop's few threads for good.
+        # `asyncio.to_thread` would occupy one of the loop's few threads permanently.
         threading.Thread(target=dispatch, name="quorate-worker", daemon=True).start()
         ended = asyncio.wrap_future(result)
         try:

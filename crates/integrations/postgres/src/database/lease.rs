@@ -1,8 +1,8 @@
 //! The leases that choose which copy runs the mirror, and which the outbox.
 //!
-//! Each transaction of a part first takes the part's lock, and checks that it still has the lease. A
-//! lease changes hands only under the same lock. So time decides when another copy may take over,
-//! but safety does not depend on it.
+//! Each transaction of a part first acquires the part's lock, and checks that it still has the
+//! lease. A lease changes hands only under the same lock. So time decides when another copy may
+//! take over, but safety does not depend on it.
 //!
 //! A lease also ends with the server that has granted it. A pooler can hide a failover, after which
 //! the last commits may be missing, and the ids that a copy remembers may belong to other rows.
@@ -68,8 +68,8 @@ impl Lease {
         Ok(Lease { connection, part, holder, server, renewed_at: Cell::new(Instant::now()) })
     }
 
-    /// Lets another copy take over at once. It uses a new connection, because the old one may be
-    /// broken or busy.
+    /// Lets another copy take over immediately. It uses a new connection, because the old one may
+    /// be broken or busy.
     pub(crate) async fn release(database: &Database, part: &str) {
         let delete = format!(
             "DELETE FROM leases WHERE part = {} AND holder = {}; COMMIT",

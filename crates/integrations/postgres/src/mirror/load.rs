@@ -1,9 +1,9 @@
 //! Fills the tables from the instances and the histories that the cluster has.
 //!
-//! A list of several pages is not a snapshot, so a load starts from a position in the feed. It takes
-//! the missing events up to there from the histories, and leaves the later ones to the feed. An
-//! instance may be listed with changes that the feed then repeats, but each event has the whole state,
-//! so it ends up right.
+//! A list of several pages is not a snapshot, so a load starts from a position in the feed. It
+//! reads the missing events up to there from the histories, and leaves the later ones to the feed.
+//! An instance may be listed with changes that the feed then repeats, but each event has the whole
+//! state, so it ends up right.
 //!
 //! A reload starts from the mirror's own position. It therefore misses no purge, and can keep the
 //! events that the cluster no longer has.

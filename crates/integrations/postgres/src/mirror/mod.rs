@@ -34,14 +34,15 @@ pub(crate) const PART: &str = "mirror";
 /// How often a quiet mirror saves its position. It is longer than one attempt of the watch to
 /// reconnect, which it would otherwise keep interrupting.
 const IDLE_INTERVAL: Duration = Duration::from_secs(15);
-/// How long a batch takes more events. Fewer transactions leave the database more time for reports.
+/// How long a batch accepts more events. Fewer transactions leave the database more time for
+/// reports.
 const BATCH_INTERVAL: Duration = Duration::from_millis(100);
 /// The other tables wait during a repair, so the pause after one is this many times as long.
 const REPAIR_PAUSE_FACTOR: u32 = 10;
 const PAGE_LEN: u32 = 1_000;
 
 const DISCARD_HISTORY: &str = "discard_history";
-const GAP: &str = "the feed has a gap, so the tables get no changes and no purges; copy the events \
+const GAP: &str = "the feed has a gap, so the tables miss all changes and purges; copy the events \
     that you need, and run `quorate-postgres reload --discard-history`";
 
 /// Has one row, even if `mirror` has none.

@@ -31,7 +31,7 @@ const REPLACED: [&str; 5] = ["state", "revision", "version", "changed_at", "cont
 /// A row must fit into a page of 8 KiB, in which a long value still takes up to 24 bytes.
 const MAX_TYPED_COLUMNS: usize = 200;
 
-/// Autovacuum gives way only to a statement that has waited for `deadlock_timeout`.
+/// Autovacuum yields only to a statement that has waited for `deadlock_timeout`.
 const OUTWAIT_AUTOVACUUM: &str = "
     SELECT set_config('lock_timeout', (setting::bigint + 500)::text, true)
     FROM pg_settings WHERE name = 'deadlock_timeout'";
@@ -242,7 +242,8 @@ impl<'a> Table<'a> {
                 break;
             }
         }
-        // `OFFSET 0` makes the planner look each id up, although it takes `listed_ids` to be empty.
+        // `OFFSET 0` makes the planner look each id up, although it assumes that `listed_ids` is
+        // empty.
         let query = format!(
             "SELECT id::text FROM {name} AS instance WHERE id IS NOT NULL
                 AND NOT EXISTS (SELECT FROM listed_ids WHERE id = instance.id OFFSET 0)"

@@ -1,7 +1,7 @@
 //! The tables of all machines, kept apart so that trouble with one does not stop the others.
 //!
-//! If PostgreSQL refuses a change, the table becomes *stale*: it gets no more changes, apart from
-//! purges, until it has been loaded again. Its machine's events still arrive in `events`.
+//! If PostgreSQL refuses a change, the table becomes *stale*: it receives no more changes, apart
+//! from purges, until it has been loaded again. Its machine's events still arrive in `events`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -91,7 +91,7 @@ impl<'a> Tables<'a> {
             let any_event = "SELECT FROM events WHERE machine = $1 LIMIT 1";
             ensure!(
                 self.lease.query(any_event, &[&machine]).await?.is_empty(),
-                "the connector may no longer read the machine {machine}; unless it gets the role back, {GAP}"
+                "the connector may no longer read the machine {machine}; unless the role is granted again, {GAP}"
             );
             if self.exists(&machine) {
                 self.mark_stale(&machine, UNREADABLE).await?;
@@ -132,8 +132,8 @@ impl<'a> Tables<'a> {
         self.lease.commit().await
     }
 
-    /// Brings a table up to date, within the caller's transaction. It deletes only the instances that
-    /// are gone, because a foreign key could pass a deletion on to the application's tables.
+    /// Brings a table up to date, within the caller's transaction. It deletes only the instances
+    /// that are gone, because a foreign key could cascade a deletion to the application's tables.
     pub(super) async fn load(&mut self, machine: &str, new_rows: NewRows) -> Result<()> {
         if self.unreadable.contains(machine) && self.exists(machine) {
             return self.mark_stale(machine, UNREADABLE).await;

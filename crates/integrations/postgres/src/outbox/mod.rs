@@ -10,18 +10,18 @@
 //! original outcomes, or says that it may have evicted the keys. There is no cursor, because
 //! transactions commit out of the order of their ids; a row is found by its status.
 //!
-//! Neither a transient rejection nor `forbidden` is an outcome. The row is *postponed*: it goes back
-//! to before step 1, and its instance gets no turn for a while. The cluster stores `forbidden` under
-//! the key, so the row then needs a new key, which follows from the previous one. If a failover of
-//! the database loses the last commits, the row goes through the same keys again, and meets the one
-//! that has applied it.
+//! Neither a transient rejection nor `forbidden` is an outcome. The row is *postponed*: it goes
+//! back to before step 1, and its instance is skipped for a while. The cluster stores `forbidden`
+//! under the key, so the row then needs a new key, which follows from the previous one. If a
+//! failover of the database loses the last commits, the row goes through the same keys again, and
+//! meets the one that has applied it.
 //!
 //! A failover or a restore can also lose step 1. So when the database has a new incarnation, all
 //! pending rows are *in doubt*: their age counts from the last moment of which it has a full record.
 //! If the cluster may have evicted the key of such a row, the row is postponed until an operator
 //! decides. Sending it as new could apply it twice, and ending it would let later rows overtake it.
 //!
-//! Instances take turns, so that a long backlog of one does not hold up the others.
+//! Instances are served round-robin, so that a long backlog of one does not block the others.
 
 mod row;
 mod undone;
@@ -57,10 +57,10 @@ const CLEANUP_INTERVAL: Duration = Duration::from_secs(1);
 const MAX_CLEANUP_LEN: i64 = 50_000;
 /// How many postponed rows are released at each cleanup. Their retries must not crowd out other rows.
 const MAX_RELEASE_LEN: i64 = 1_000;
-/// The same for rows that wait for space, while there is none. Each rejection takes more of it.
+/// The same for rows that wait for space, while there is none. Each rejection uses more of it.
 const MAX_PROBE_LEN: i64 = 10;
-/// A search passes over the postponed instances. One that finds nothing is followed by a pause that
-/// is this many times as long.
+/// A search skips the postponed instances. One that finds nothing is followed by a pause that is
+/// this many times as long.
 const PAUSE_PER_SEARCH: u32 = 4;
 
 const MARK_IN_DOUBT: &str = "
@@ -73,8 +73,8 @@ const MARK_IN_DOUBT: &str = "
 const MARK_COMPLETE: &str =
     "UPDATE outbox_state SET incarnation = incarnation(), complete_until = now(), principal = $1";
 
-/// The turns go on from here. Rows whose attempts a failover has lost are then among the first to be
-/// sent, before a long backlog can evict their keys and leave them to an operator.
+/// The round-robin resumes from here. Rows whose attempts a failover has lost are then among the
+/// first to be sent, before a long backlog can evict their keys and leave them to an operator.
 const LAST_TURN: &str = "
     SELECT instance_hash FROM outbox WHERE status IN ('applied', 'deferred') ORDER BY finished_at DESC LIMIT 1";
 
@@ -229,7 +229,7 @@ impl Progress {
         }
     }
 
-    /// A row that no node has ever taken can wait for longer than keys are kept.
+    /// A row that no node has ever accepted can wait for longer than keys are kept.
     fn record_unsent(&mut self, row: &Row) {
         if !self.is_retry {
             self.record(row, Verdict::Wait(Wait::with_same_key("unavailable", false)));
@@ -439,9 +439,9 @@ fn duration(seconds: f64) -> Duration {
     Duration::try_from_secs_f64(seconds).unwrap_or_default()
 }
 
-/// Splits rows into rounds that have at most one row for each instance. A row is then sent only once
-/// the one before it has an outcome, so no failure can let it overtake. The key of a round is the
-/// place of its rows in their turns, and their age, of which a request has only one.
+/// Splits rows into rounds that have at most one row for each instance. A row is then sent only
+/// once the one before it has an outcome, so no failure can let it overtake. The key of a round is
+/// the position of its rows in their turns, and their age, of which a request has only one.
 fn rounds(rows: &[Row]) -> BTreeMap<(usize, Duration), Vec<&Row>> {
     let mut counts = HashMap::<i64, usize>::new();
     let mut rounds = BTreeMap::<_, Vec<_>>::new();

@@ -23,7 +23,7 @@ const CAUSES_TO_WAIT: [(ProblemCode, &str); 4] = [
 #[derive(Debug)]
 pub(super) enum Verdict {
     Finished(Finished),
-    /// The row and its instance wait, and others go on.
+    /// The row and its instance wait, and others continue.
     Wait(Wait),
     /// The error says nothing about the row, and ends the attempt.
     Interrupted(ClientError),

@@ -41,13 +41,13 @@ pub(crate) struct Undone {
 /// What the operator says about a restore.
 #[derive(Args)]
 pub(crate) struct Restore {
-    /// The last log index that the new cluster has of the old one, as the restore has printed it
+    /// The last log index of the old cluster that the new one contains, as printed by the restore
     #[arg(long, value_parser = clap::value_parser!(i64).range(0..), value_name = "INDEX")]
     restored_index: i64,
     /// What to do with the rows of the outbox that were applied or deferred after that index
     #[arg(long, value_name = "ACTION")]
     undone: Action,
-    /// Go on even if some of those rows were deleted after --outbox-retention
+    /// Continue even if some of those rows were deleted after --outbox-retention
     #[arg(long)]
     accept_missing_rows: bool,
 }
@@ -73,7 +73,7 @@ impl Restore {
         ensure!(
             !has_missing_rows || self.accept_missing_rows,
             "the restore has undone rows that were already deleted after --outbox-retention\n\
-             hint: restore a later backup, or pass --accept-missing-rows to go on without them"
+             hint: restore a later backup, or pass --accept-missing-rows to continue without them"
         );
         connection.batch_execute(END_ATTEMPTS).await?;
         let (machines, ids) = purges_after(client, index.cast_unsigned(), last_kept).await?;

@@ -72,7 +72,8 @@ fn each_row_takes_effect_once_while_connectors_the_database_and_the_leader_are_k
     };
     let mut interrupted = 0;
     for fault in 0..faults {
-        // Each fault gets its own share of the rows, and strikes once the first of them are on their way.
+        // Each fault gets its own share of the rows, and strikes once the first of them are in
+        // flight.
         let before = allowed.swap(steps * (fault + 1) / faults, Ordering::Relaxed)
             * WRITERS
             * INSTANCES_PER_WRITER;

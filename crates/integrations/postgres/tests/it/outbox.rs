@@ -235,7 +235,7 @@ fn rows_wait_in_order_until_the_cause_of_a_transient_rejection_has_passed() {
     setup.wait_for(STATUSES, "applied|created");
     setup.cli(&["storage", "set", "--quota", "1KiB"]);
 
-    // The events take several turns. One that overtook the creation would be rejected for good.
+    // The events take several turns. One that overtook the creation would be rejected permanently.
     setup.sql(&format!(
         "{INSERT} ('counter', 'new', NULL, NULL, NULL);
          INSERT INTO quorate.outbox (machine, instance_id, event, data)

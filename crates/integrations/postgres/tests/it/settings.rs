@@ -84,7 +84,7 @@ fn rows_that_a_restore_has_undone_are_sent_again_in_order_or_marked() {
     add(2);
     setup.wait_for(statuses, "applied applied");
     drop(connector);
-    // This row was on its way when the cluster was lost.
+    // This row was in flight when the cluster was lost.
     add(3);
     setup.sql("UPDATE quorate.outbox SET first_attempt_at = now(), principal = '' WHERE id = 3");
 
@@ -173,7 +173,7 @@ fn another_cluster_gets_nothing_until_an_operator_switches_to_it() {
     assert_eq!(setup.sql("SELECT instance_id FROM quorate.events ORDER BY 1"), "new\nsaved");
 }
 
-/// The `connect_timeout` of tokio-postgres 0.7.19 would wait for the silent host for ever.
+/// The `connect_timeout` of tokio-postgres 0.7.19 would wait for the silent host forever.
 #[test]
 #[ignore = "needs PostgreSQL"]
 fn it_passes_over_a_silent_host_and_a_standby_and_follows_a_failover() {

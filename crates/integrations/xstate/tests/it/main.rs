@@ -235,7 +235,7 @@ fn durations_are_exported_as_numbers_and_targets_as_objects() {
     assert_eq!(config["states"]["B"]["after"], after);
 }
 
-/// `setTimeout` takes a delay of 2^31 ms or more for 1 ms, and XState 5.33.4 passes it on.
+/// `setTimeout` treats a delay of 2^31 ms or more as 1 ms, and XState 5.33.4 passes it on.
 #[test]
 fn a_delay_that_overflows_in_javascript_gets_a_warning() {
     assert_eq!(exported("states.A.after.24d = \"A\"").1, [""; 0]);

@@ -224,7 +224,8 @@ pub struct Access {
     /// callers.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub name: Option<String>,
-    /// For a person, whose `name` is `ISSUER#SUBJECT`: a readable name, such as an email address.
+    /// For an OIDC user, whose `name` is `ISSUER#SUBJECT`: a readable name, such as an email
+    /// address.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub display_name: Option<String>,
     /// The roles, each as `ROLE`, `ROLE:MACHINE` or `ROLE:PREFIX*`.
@@ -232,13 +233,13 @@ pub struct Access {
     /// When the caller's credential expires, in milliseconds since the Unix epoch.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub expires_ms: Option<u64>,
-    /// Present if a person may lack roles because their token names no groups. Says why, and what
-    /// to do about it.
+    /// Present if a user may lack roles because their token has no groups. Gives the cause and the
+    /// fix.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub groups_warning: Option<String>,
 }
 
-/// The response to `GET /v1/sign-in`: how people sign in.
+/// The response to `GET /v1/sign-in`: the single sign-on (SSO) settings.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[cfg_attr(any(doc, not(feature = "exhaustive")), non_exhaustive)]
@@ -260,7 +261,7 @@ pub struct OidcClient {
     pub client_id: String,
     /// The scopes to request.
     pub scopes: Vec<String>,
-    /// The URL at which a person signs in. It may have a query, which must be kept.
+    /// The URL at which a user signs in. It may have a query, which must be kept.
     pub authorization_endpoint: String,
 }
 
@@ -300,7 +301,7 @@ impl fmt::Debug for RefreshSignIn {
     }
 }
 
-/// The tokens of a person who has signed in.
+/// The tokens of a user who has signed in.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[cfg_attr(any(doc, not(feature = "exhaustive")), non_exhaustive)]

@@ -99,8 +99,8 @@ pub struct ClusterStatus {
     /// Whether the cluster is paused after a restore; absent if not.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub paused: bool,
-    /// Present while the reporting node is the only voter, and still applies the log with which it
-    /// has started. Until it is done, `paused` and the other facts about the state may be outdated.
+    /// Present while the reporting node is the only voter, and is still replaying its log after
+    /// startup. Until it is done, `paused` and the other facts about the state may be outdated.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub replay: Option<ReplayProgress>,
     /// How much the cluster stores, as far as the reporting node has applied the log. Absent if its
@@ -110,19 +110,19 @@ pub struct ClusterStatus {
     /// The state of the continuous backup; absent without a `backup.url`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub backup: Option<BackupStatus>,
-    /// The rules of time zones; absent if the cluster has none, or if the state machine did not
-    /// respond in time.
+    /// The time zone rules; absent if the cluster has none, or if the state machine did not respond
+    /// in time.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub time_zones: Option<TimeZoneRules>,
     /// Whether the cluster has principals, but the reporting node runs without TLS; absent if not.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub tokens_ignored: bool,
     /// Why the reporting node cannot fetch the keys of its OpenID provider, and what that means for
-    /// people; absent if it can, or has no provider.
+    /// users; absent if it can, or has no provider.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub sign_in_failure: Option<String>,
     /// How far log time is ahead of the wall clocks of a quorum, in milliseconds. Negative if the
-    /// clocks have leapt ahead and log time has not followed. Absent if the two agree, or if the
+    /// clocks have jumped ahead and log time has not followed. Absent if the two agree, or if the
     /// leader did not respond.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub log_time_offset_ms: Option<i64>,
@@ -174,7 +174,7 @@ pub struct Member {
     /// Whether the disk is full, so that the node accepts no proposals; absent if not.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub disk_full: bool,
-    /// The stage of the node that has work and makes no progress: `log`, `apply` or `checkpoint`.
+    /// The stage of the node that is stalled: `log`, `apply` or `checkpoint`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub stalled: Option<String>,
     /// Whether the node is new or has lost data, and therefore neither votes nor counts until it
@@ -296,7 +296,7 @@ pub struct ClusterInitialized {
     pub cluster: String,
 }
 
-/// How far a node has applied the log with which it has started.
+/// The progress of a node's log replay at startup.
 #[derive(Copy, Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[cfg_attr(any(doc, not(feature = "exhaustive")), non_exhaustive)]

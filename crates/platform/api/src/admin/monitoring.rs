@@ -9,8 +9,8 @@ use crate::cluster::NodeId;
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[cfg_attr(any(doc, not(feature = "exhaustive")), non_exhaustive)]
 pub struct ElectionList {
-    /// Up to 100 elections, newest first. The nodes keep them in memory and tell each other, so
-    /// they are lost only if all nodes stop.
+    /// Up to 100 elections, newest first. The nodes keep them in memory and share them with each
+    /// other, so they are lost only if all nodes stop.
     pub elections: Vec<Election>,
 }
 

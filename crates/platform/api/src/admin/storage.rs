@@ -94,7 +94,8 @@ pub struct NodeStorage {
     /// The seconds until the disk is full, if it keeps filling as it has in the last hour.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub full_in_s: Option<u64>,
-    /// Present while the node needs a snapshot that does not fit: the free bytes that it takes.
+    /// Present while the node lacks the disk space for a snapshot that it needs: the bytes
+    /// required.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub snapshot_needs_bytes: Option<u64>,
     /// When the background scrub last finished reading all files, in milliseconds since the Unix
@@ -132,7 +133,7 @@ pub struct Verification {
 #[cfg_attr(any(doc, not(feature = "exhaustive")), non_exhaustive)]
 pub struct BackupStatus {
     /// The newest moment whose state can be restored, in milliseconds since the Unix epoch. Absent
-    /// until the first base is complete, and if the archive has vanished or is forked.
+    /// until the first base backup is complete, and if the archive has vanished or is forked.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub restorable_until_ms: Option<u64>,
     /// When the leader last found all objects that a restore of the newest moment needs, in
@@ -143,7 +144,7 @@ pub struct BackupStatus {
     /// milliseconds since the Unix epoch.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub read_back_at_ms: Option<u64>,
-    /// How many bytes of a new base remain to be uploaded.
+    /// How many bytes of a new base backup remain to be uploaded.
     #[serde(default)]
     pub unsent_bytes: u64,
     /// How many bytes the running check has yet to read back.
@@ -152,7 +153,8 @@ pub struct BackupStatus {
     /// The index of the last log entry that was uploaded.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub archived_index: Option<u64>,
-    /// Whether entries are missing from the archive, and no new base has been uploaded since.
+    /// Whether entries are missing from the archive, and no new base backup has been uploaded
+    /// since.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub has_gap: bool,
     /// The voters that have no `backup.url`. The backup stops while one of them is the leader.

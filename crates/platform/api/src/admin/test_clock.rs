@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 pub struct AdvanceTestClock {
     /// The time to reach, in milliseconds since the Unix epoch.
     pub to_ms: u64,
-    /// Whether the clock stands still while a task is running or could start. The default is true.
+    /// Whether the clock stops while a task is running or could start. The default is true.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub wait_for_tasks: Option<bool>,
 }

@@ -6,7 +6,8 @@ use crate::definition::DefinitionError;
 
 /// The maximum number of definitions in one deployment.
 pub const MAX_DEFINITIONS: usize = 100;
-/// The most changes of one machine, and the most findings of one kind, that a response lists.
+/// The maximum number of changes of one machine, and the maximum number of findings of one kind,
+/// that a response lists.
 pub const MAX_LISTED: usize = 100;
 
 /// The body of `POST /v1/deployments`.
@@ -16,7 +17,7 @@ pub const MAX_LISTED: usize = 100;
 pub struct ApplyDefinitions {
     /// 1 to 100 definitions, each as TOML or JSON text. Their order does not matter.
     pub definitions: Vec<String>,
-    /// Applies them in spite of `breaks`. What then does not fit becomes an incident.
+    /// Applies them despite `breaks`. Incompatible work then becomes an incident.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub force: bool,
     /// Only returns the plan.
@@ -36,11 +37,11 @@ pub struct Deployment {
     pub applied: bool,
     /// One entry for each definition, in the order of the request.
     pub machines: Vec<DeployedMachine>,
-    /// What will fail; at most 100. Without `force`, a deployment that has any is refused.
+    /// The breaking changes; at most 100. Without `force`, a deployment that has any is refused.
     pub breaks: Vec<DeploymentFinding>,
     /// What may fail, or fails already; at most 100.
     pub warnings: Vec<DeploymentFinding>,
-    /// What is worth knowing, such as a field that old receivers will not get; at most 100.
+    /// Informational notes, such as a field that old receivers will not receive; at most 100.
     pub notes: Vec<DeploymentFinding>,
     /// The log index of the deployment. Absent after a dry run.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -87,7 +88,7 @@ pub enum DeploymentResult {
 }
 
 impl DeploymentResult {
-    /// Whether the machine gets a version.
+    /// Whether the machine receives a version.
     pub fn adds_version(self) -> bool {
         matches!(self, DeploymentResult::New | DeploymentResult::Changed)
     }
@@ -130,8 +131,8 @@ pub struct VersionInUse {
     pub work: u64,
 }
 
-/// Something that a deployment means for two versions. If the caller may not read one of their
-/// machines, it has only a general `message` and `hint`.
+/// A compatibility finding about two versions in a deployment. If the caller may not read one of
+/// their machines, it has only a general `message` and `hint`.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[cfg_attr(any(doc, not(feature = "exhaustive")), non_exhaustive)]
@@ -158,7 +159,7 @@ pub struct DeploymentFinding {
     pub instances: u64,
     /// All of the above, in one line.
     pub message: String,
-    /// The way forward.
+    /// How to fix it.
     pub hint: String,
 }
 

@@ -18,7 +18,7 @@ use crate::token::{parse_digits, parse_epoch};
 #[cfg_attr(feature = "openapi", schema(bound = ""))]
 #[cfg_attr(any(doc, not(feature = "exhaustive")), non_exhaustive)]
 pub struct Event<D = Map<String, Value>> {
-    /// The position of the event. A reader that sends it as `from` gets the events after it.
+    /// The position of the event. A reader that sends it as `from` receives the events after it.
     pub position: Position,
     /// The machine name.
     pub machine: String,
@@ -82,8 +82,8 @@ pub struct EventFilter {
 /// ```
 #[derive(Copy, Clone, PartialEq, Eq, Hash, Debug)]
 pub struct Position {
-    /// The random number that the leader who appended the entry drew for its term. After a restore,
-    /// indexes and terms repeat but epochs do not, so positions that the restore undid are detected.
+    /// The random number that the entry's leader chose for its term. After a restore, indexes and
+    /// terms repeat but epochs do not, so positions that the restore undid are detected.
     pub epoch: u64,
     /// The log index of the event, and its number within that log entry.
     pub log: LogPosition,

@@ -44,8 +44,8 @@ pub struct HistoryPage<D = Map<String, Value>> {
     /// first, then the rejections and incidents.
     #[cfg_attr(feature = "openapi", schema(value_type = Vec<HistoryRecord>))]
     pub records: Vec<HistoryRecord<D>>,
-    /// The oldest revision that is still kept. A request with an older revision in `?from=` gets
-    /// the error `compacted`.
+    /// The oldest revision that is still kept. A request with an older revision in `?from=` fails
+    /// with `compacted`.
     pub oldest_revision: u64,
     /// How many old rejections were removed because the history reached a limit.
     pub rejections_dropped: u64,
@@ -105,7 +105,7 @@ pub struct HistoryRecord<D = Map<String, Value>> {
     /// The tasks and children that this change has spawned; absent if there are none.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub spawned: Vec<SpawnedWork>,
-    /// In a rejection by a guard that has an `error`, the code of that; otherwise absent.
+    /// In a rejection by a guard that has an `error`, that error's code; otherwise absent.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub error_code: Option<String>,
     /// The change to another instance that has led to this record; absent if there is none.

@@ -1,14 +1,14 @@
-//! Accepted work that cannot be done now: incidents, which need an operator, and waiting work, which
-//! goes on by itself (`docs/reference/incidents.md`).
+//! Accepted work that is blocked: incidents, which need an operator, and waiting work, which
+//! resumes automatically (`docs/reference/incidents.md`).
 
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use crate::task::TaskError;
 
-/// The most `ids` in a [`RepairIncidents`].
+/// The maximum number of `ids` in a [`RepairIncidents`].
 pub const MAX_REPAIR_IDS: usize = 1_000;
-/// The most `causes` in a [`MachineIncidents`].
+/// The maximum number of `causes` in a [`MachineIncidents`].
 pub const MAX_SUMMARY_CAUSES: usize = 20;
 /// How long work must have waited before it is reported as a problem, in milliseconds.
 pub const MIN_LONG_WAIT_MS: u64 = 60_000;
@@ -158,11 +158,11 @@ pub struct IncidentFilter {
 #[cfg_attr(any(doc, not(feature = "exhaustive")), non_exhaustive)]
 #[serde(rename_all = "snake_case")]
 pub enum RepairAction {
-    /// Tries the work again.
+    /// Retries the work.
     Retry,
     /// Completes a task or a child with a given output.
     Resolve,
-    /// Gives the work up. This is refused if an instance would then wait for ever.
+    /// Discards the work. This is refused if an instance would then wait forever.
     Discard,
 }
 
@@ -197,11 +197,11 @@ pub struct RepairIncidents {
     /// changes an input.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub input: Option<serde_json::Map<String, Value>>,
-    /// For `retry`, whether to repeat work that has been done: to run a handler again whose output does
-    /// not fit, or to replace a deleted child.
+    /// For `retry`, whether to repeat work that has been done: to run a handler again whose output
+    /// is invalid, or to replace a deleted child.
     #[serde(default)]
     pub rerun: bool,
-    /// Only finds out what would happen. This is a read, and starts no job.
+    /// Only reports what would happen. This is a read, and starts no job.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub dry_run: bool,
     /// With `dry_run`, the `cursor` of the previous response.
@@ -233,11 +233,11 @@ impl RepairIncidents {
 pub enum IncidentAction {
     /// The work has failed.
     Raised,
-    /// An operator has tried the work again.
+    /// An operator has retried the work.
     Retried,
     /// An operator has supplied its output.
     Resolved,
-    /// An operator has given it up.
+    /// An operator has discarded it.
     Discarded,
 }
 
@@ -253,7 +253,7 @@ impl IncidentAction {
     }
 }
 
-/// A cause that passes by itself.
+/// The transient condition that blocks waiting work.
 #[derive(Copy, Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[cfg_attr(any(doc, not(feature = "exhaustive")), non_exhaustive)]
@@ -266,7 +266,7 @@ pub enum WaitReason {
     Limit,
     /// A machine is suspended.
     Suspended,
-    /// The receiver must first work off its overdue timers or deferred events.
+    /// The receiver must first process its overdue timers or deferred events.
     Busy,
     /// The items of an invocation have yet to start or to end.
     Invocation,
@@ -285,7 +285,7 @@ impl WaitReason {
     }
 }
 
-/// Work that goes on by itself once its cause has passed.
+/// Work that is blocked by a transient condition, and resumes automatically.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[cfg_attr(any(doc, not(feature = "exhaustive")), non_exhaustive)]
@@ -306,11 +306,11 @@ pub struct WaitingWork {
     pub target: Option<String>,
     /// What it waits for.
     pub reason: WaitReason,
-    /// The reason with its details, for people.
+    /// A human-readable reason, with details.
     pub message: String,
     /// When it began to wait, in milliseconds since the Unix epoch.
     pub since_ms: u64,
-    /// The number of later messages between the same two instances that wait behind it.
+    /// The number of later messages between the same two instances that are queued behind it.
     pub held: u64,
 }
 
@@ -319,7 +319,7 @@ pub struct WaitingWork {
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[cfg_attr(any(doc, not(feature = "exhaustive")), non_exhaustive)]
 pub struct WaitingList {
-    /// The number of all waiting work of the machine.
+    /// The total number of waiting work items of the machine.
     pub total: u64,
     /// The work, oldest first.
     pub waiting: Vec<WaitingWork>,
@@ -337,7 +337,7 @@ pub struct BlockedCounts {
     pub machine: String,
     /// The number of its incidents.
     pub incidents: u64,
-    /// The number of its pieces of waiting work.
+    /// The number of its waiting work items.
     pub waiting: u64,
 }
 
@@ -359,7 +359,7 @@ pub struct MachineIncidents {
     pub machine: String,
     /// The number of its incidents.
     pub incidents: u64,
-    /// The number of its pieces of waiting work.
+    /// The number of its waiting work items.
     pub waiting: u64,
     /// The 20 most frequent causes of its incidents, the most frequent first.
     pub causes: Vec<IncidentCause>,
@@ -376,7 +376,7 @@ pub struct WorkProblems {
     pub incidents: u64,
     /// A few of their causes, the most frequent first.
     pub causes: Vec<CauseExample>,
-    /// The number of its pieces of waiting work, however long they have waited.
+    /// The number of its waiting work items, however long they have waited.
     pub waiting: u64,
     /// The oldest of them; absent unless it has waited for a minute.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -395,7 +395,7 @@ pub struct CauseExample {
     pub instance: Option<String>,
 }
 
-/// Work that has waited for long.
+/// Work that has waited for a long time.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[cfg_attr(any(doc, not(feature = "exhaustive")), non_exhaustive)]

@@ -12,7 +12,7 @@ use crate::outcome::RejectionCode;
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
 pub struct Migrate {
-    /// Is rejected with `conflict` unless this is the latest version.
+    /// A precondition: the request is rejected with `conflict` unless this is the latest version.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub version: Option<u64>,
     /// Only instances that satisfy this expression in their old version.
@@ -21,8 +21,8 @@ pub struct Migrate {
     /// The values of the parameters in `where`, by name.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub params: Option<Map<String, Value>>,
-    /// The most instances to migrate, at least 1. With it, only unfinished instances are selected.
-    /// Refused ones do not count.
+    /// The maximum number of instances to migrate, at least 1. With it, only unfinished instances
+    /// are selected. Refused ones do not count.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub limit: Option<u64>,
     /// Whether to cancel the runs that do not correspond to the new invocations or that have an
@@ -36,7 +36,7 @@ pub struct Migrate {
     /// Whether values of the context may be dropped or reset.
     #[serde(default)]
     pub allow_data_loss: bool,
-    /// Only finds out what would happen. This is a read, and starts no job.
+    /// Only reports what would happen. This is a read, and starts no job.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub dry_run: bool,
     /// With `dry_run`, the `cursor` of the previous response.
@@ -77,7 +77,7 @@ pub struct MigrationRefusal {
     pub id: String,
     /// The kind of the reason.
     pub code: RejectionCode,
-    /// The reason, for people.
+    /// A human-readable reason.
     pub detail: String,
     /// The option that would override this refusal, if there is one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -104,7 +104,7 @@ pub enum MigrationOverride {
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[cfg_attr(any(doc, not(feature = "exhaustive")), non_exhaustive)]
 pub struct MigrationCounts {
-    /// The open items that go on with the same ids.
+    /// The open items that continue with the same ids.
     pub kept: u64,
     /// The open items that are cancelled.
     pub cancelled: u64,

@@ -27,7 +27,7 @@ pub struct OpenWork {
 pub mod kind {
     /// Tasks that wait for a worker, or are running.
     pub const TASKS: &str = "tasks";
-    /// Children whose outcome the instance has yet to get.
+    /// Children whose outcome the instance has yet to receive.
     pub const CHILDREN: &str = "children";
     /// Spawned tasks and children that have not ended.
     pub const SPAWNED: &str = "spawned";
@@ -41,7 +41,7 @@ pub mod kind {
     pub const UNDO_ENTRIES: &str = "undo_entries";
     /// Links to a parent that waits for the instance.
     pub const WAITING_PARENTS: &str = "waiting_parents";
-    /// Messages and the reports of children, on their way from or to the instance.
+    /// Messages and the reports of children, in flight from or to the instance.
     pub const MESSAGES: &str = "messages";
     /// Events that wait for a later state.
     pub const DEFERRED_EVENTS: &str = "deferred_events";
@@ -49,10 +49,10 @@ pub mod kind {
     pub const TIMERS: &str = "timers";
     /// Timers of the active states that have fired, and must not fire again.
     pub const FIRED_TIMERS: &str = "fired_timers";
-    /// Work that waits for a cause to pass.
+    /// Work that is blocked by a transient condition.
     pub const WAITING_WORK: &str = "waiting_work";
     /// Work that waits for an operator.
     pub const INCIDENTS: &str = "incidents";
-    /// Jobs that were not looked at, each of which may be a message of any instance.
+    /// Jobs that were not inspected, each of which may be a message of any instance.
     pub const UNCHECKED_JOBS: &str = "unchecked_jobs";
 }

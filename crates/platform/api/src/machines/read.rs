@@ -6,7 +6,7 @@ use crate::header::TraceContext;
 use crate::instance::Instance;
 use crate::problem::Problem;
 
-/// The most instances that one request can name.
+/// The maximum number of instances that one request can name.
 pub const MAX_READS: usize = 1_000;
 
 /// The body of `POST /v1/reads`.
@@ -50,11 +50,11 @@ pub struct ReadResult {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[cfg_attr(feature = "openapi", schema(value_type = Option<Instance>))]
     pub instance: Option<Instance>,
-    /// The error that a single read would have got, such as `instance_not_found`.
+    /// The error that a single read would have returned, such as `instance_not_found`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub error: Option<Problem>,
-    /// The reads before this one have used up the request, so send this one again. The first read
-    /// of a request is always processed.
+    /// The earlier reads have exhausted the request's budget, so retry this one. The first read of
+    /// a request is always processed.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub unprocessed: bool,
 }

@@ -1,5 +1,5 @@
 //! What ties instances together: parents and children, messages, and deferred events
-//! (`docs/reference/children.md`, `docs/reference/messages.md`).
+//! (`docs/guides/children.md`, `docs/guides/messages.md`).
 
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
@@ -45,7 +45,7 @@ pub struct Invocation {
     /// Whether it was spawned, so that it belongs to the instance instead of a state.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub spawned: bool,
-    /// Where it is in its life.
+    /// Its lifecycle status.
     pub status: InvocationStatus,
     /// The number of items.
     pub total: u32,
@@ -80,7 +80,7 @@ pub struct LoggedRun {
     pub open_items: u32,
 }
 
-/// Where an invocation is in its life.
+/// The lifecycle status of an invocation.
 #[derive(Copy, Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[cfg_attr(any(doc, not(feature = "exhaustive")), non_exhaustive)]
@@ -92,7 +92,7 @@ pub enum InvocationStatus {
     Undoing,
     /// An item has failed or the state was exited, and some cancelled items have yet to end.
     Stopping,
-    /// The parent has got its outcome.
+    /// The parent has received its outcome.
     Ended,
 }
 
@@ -114,7 +114,7 @@ pub struct InvocationItem {
     /// The id of the child or the task; absent if it could not be created.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub id: Option<String>,
-    /// What has become of it.
+    /// Its status.
     pub status: ItemStatus,
     /// The id of its incident, if it is one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -127,7 +127,7 @@ pub struct InvocationItem {
     pub error: Option<TaskError>,
 }
 
-/// What has become of an item of an invocation.
+/// The status of an item of an invocation.
 #[derive(Copy, Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[cfg_attr(any(doc, not(feature = "exhaustive")), non_exhaustive)]
@@ -141,7 +141,7 @@ pub enum ItemStatus {
     Completed,
     /// It has ended with a failure.
     Failed,
-    /// It has ended before anyone began its work.
+    /// It has ended before its work began.
     NotStarted,
     /// It has ended, and its work may or may not have been done.
     Unknown,
@@ -163,7 +163,7 @@ pub struct ChildList {
     pub cursor: Option<String>,
 }
 
-/// An event that an instance keeps until it comes to a state that handles it.
+/// An event that an instance keeps until it reaches a state that handles it.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[cfg_attr(any(doc, not(feature = "exhaustive")), non_exhaustive)]
@@ -172,7 +172,7 @@ pub struct DeferredEvent {
     pub event: String,
     /// When it arrived, in milliseconds since the Unix epoch.
     pub time_ms: u64,
-    /// Who has proposed it, if that is known.
+    /// The caller that proposed it, if known.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub actor: Option<String>,
 }
@@ -209,7 +209,7 @@ pub enum EventCauseKind {
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(tag = "outcome", rename_all = "snake_case")]
 pub enum Abandonment {
-    /// The parent no longer waits for the child, which runs on.
+    /// The parent no longer waits for the child, which keeps running.
     Abandoned(Abandoned),
     /// The instance does not exist, or has no parent.
     Rejected(Rejection),

@@ -9,7 +9,7 @@ use crate::history::HistoryRecord;
 use crate::instance::Instance;
 use crate::stream::StreamRecord;
 
-/// The most steps in one simulation.
+/// The maximum number of steps in one simulation.
 pub const MAX_SIMULATION_STEPS: usize = 1_000;
 
 /// A simulation of the instance `1`, which starts now. The machines that it invokes or sends
@@ -118,7 +118,7 @@ pub struct Simulated {
     /// deleted it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub instance: Option<Instance>,
-    /// Its children, and all other instances that have come to exist: at most 100 of each machine.
+    /// Its children, and all other instances that were created: at most 100 of each machine.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub others: Vec<Instance>,
     /// The simulated time after the last step, in milliseconds since the Unix epoch.
@@ -129,7 +129,7 @@ pub struct Simulated {
     /// The records that its streams retain after the last step, by the name of the stream.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub streams: BTreeMap<String, Vec<StreamRecord>>,
-    /// The rejected steps. The simulation goes on after them.
+    /// The rejected steps. The simulation continues after them.
     pub rejections: Vec<StepRejection>,
 }
 

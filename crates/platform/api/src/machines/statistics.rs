@@ -64,7 +64,7 @@ pub struct EdgeStatistics {
     /// The path of the leaf before the transition. Absent for creations.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub from: Option<String>,
-    /// The path of the leaf in which the instance came to rest.
+    /// The path of the leaf that the transition ended in.
     pub to: String,
     /// The number of transitions, including those of instances that were deleted since.
     pub count: u64,

@@ -12,7 +12,7 @@ use crate::status_codes::{Exit, StatusCodes, of};
 use crate::task::TaskError;
 use crate::token::Etag;
 
-/// The most waits in one request.
+/// The maximum number of waits in one request.
 pub const MAX_WAITS: usize = 1_000;
 
 /// The body of `POST /v1/waits`.
@@ -71,10 +71,12 @@ pub struct WaitUpdate {
     /// Why that wait has failed, or else why the response ends early.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub error: Option<Problem>,
-    /// No change up to here ends one of the open waits. Send it as their `from` to go on, on any node.
+    /// No change up to here ends one of the open waits. Send it as their `from` to resume, on any
+    /// node.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub position: Option<Position>,
-    /// Set on the last line, unless that is an error: the time is up, or all waits have ended.
+    /// Set on the last line, unless that is an error: the request has timed out, or all waits have
+    /// ended.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub complete: bool,
 }
@@ -99,7 +101,7 @@ pub enum WaitOutcome<S = String, A = Arrival> {
         #[cfg_attr(feature = "openapi", schema(value_type = String))]
         state: S,
     },
-    /// The instance or one of its descendants has an incident, so it may not go on without an
+    /// The instance or one of its descendants has an incident, so it may not proceed without an
     /// operator.
     Incident {
         /// The present state of the instance.
@@ -108,7 +110,7 @@ pub enum WaitOutcome<S = String, A = Arrival> {
         /// The `incidents` of the instance. There is at least one.
         incidents: Vec<Incident>,
     },
-    /// The time was up first.
+    /// The wait timed out.
     TimedOut {
         /// Send this as `from` to continue waiting, on any node, without missing a change.
         position: Position,

@@ -49,8 +49,8 @@ pub const QUORATE_CONTACT_MS: &str = "quorate-contact-ms";
 /// that the client can send its next request there.
 pub const QUORATE_IS_LEADER: &str = "quorate-is-leader";
 
-/// On the same responses: the node's election timeout, in milliseconds. The cluster replaces a leader
-/// that is silent for so long, and a client should then try another node too.
+/// On the same responses: the node's election timeout, in milliseconds. The cluster replaces a
+/// leader that is silent for that long, and a client should then try another node too.
 pub const QUORATE_ELECTION_MS: &str = "quorate-election-ms";
 
 /// The W3C header that links a request to a distributed trace.

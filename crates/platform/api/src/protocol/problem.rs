@@ -99,7 +99,7 @@ pub enum ProblemCode {
     IdempotencyConflict,
     /// The cluster has reached a limit.
     LimitReached,
-    /// The cluster stores as much data as its quota allows.
+    /// The storage quota is exceeded.
     QuotaExceeded,
     /// The cluster refuses the request; the detail gives the reason.
     Refused,

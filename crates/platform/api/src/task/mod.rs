@@ -1,7 +1,7 @@
 //! Tasks: the work that a state invokes, and that workers carry out.
 //!
-//! A worker sends a [`Poll`] and gets [`LeasedTask`]s. It keeps their leases with [`Renew`], and
-//! ends each attempt with a [`Report`], usually as part of its next poll. Operators look at a
+//! A worker sends a [`Poll`] and receives [`LeasedTask`]s. It keeps their leases with [`Renew`],
+//! and ends each attempt with a [`Report`], usually as part of its next poll. Operators inspect a
 //! [`Task`] or a whole [`TaskQueue`]. A task that has failed is an [incident](crate::incident).
 //!
 //! ```
@@ -38,7 +38,7 @@ pub mod error_code {
     pub const LEASE_EXPIRED: &str = "lease_expired";
     /// The attempt took longer than the task's `timeout`.
     pub const TIMEOUT: &str = "timeout";
-    /// The handler was cut off, so its work may or may not have been done.
+    /// The handler was interrupted, so its work may or may not have been done.
     pub const OUTCOME_UNKNOWN: &str = "outcome_unknown";
     /// The input, the key or the priority could not be evaluated.
     pub const INPUT_INVALID: &str = "input_invalid";
@@ -46,7 +46,7 @@ pub mod error_code {
     pub const OUTPUT_INVALID: &str = "output_invalid";
     /// The transition for the task's outcome could not be taken.
     pub const TRANSITION_FAILED: &str = "transition_failed";
-    /// Stands for the error of an incident whose machine the caller may not read.
+    /// Replaces the error of an incident whose machine the caller may not read.
     pub const REDACTED: &str = "redacted";
     /// The handler failed without naming a code.
     pub const DEFAULT: &str = "error";

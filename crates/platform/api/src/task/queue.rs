@@ -95,20 +95,20 @@ pub struct TaskQueueProblems {
     pub unpolled: u64,
 }
 
-/// Limits on the tasks of a queue, over all workers.
+/// Limits on the tasks of a queue, across all workers.
 #[derive(Copy, Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
 pub struct TaskLimits {
-    /// How many may run at once.
+    /// The maximum number of concurrent tasks.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub concurrency: Option<ConcurrencyLimit>,
-    /// How often attempts may start.
+    /// The rate limit for starting attempts.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub rate: Option<RateLimit>,
 }
 
-/// How many tasks may run at once. A cancelled task counts until its worker has stopped.
+/// How many tasks may run concurrently. A cancelled task counts until its worker has stopped.
 #[derive(Copy, Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
@@ -143,7 +143,7 @@ pub struct RateLimit {
 pub struct TaskCounts {
     /// Waiting for the time of their next attempt.
     pub scheduled: u64,
-    /// Waiting for a worker, or for room within their limits.
+    /// Waiting for a worker, or for capacity under their limits.
     pub ready: u64,
     /// Leased to a worker.
     pub running: u64,

@@ -23,7 +23,8 @@ pub struct Task {
     pub state: String,
     /// What the task is waiting for.
     pub status: TaskStatus,
-    /// Whether a worker has gone silent while it held the task. A worker gets one suspect at a time.
+    /// Whether a worker stopped responding while it held the task, which may have crashed it. A
+    /// worker receives only one such task at a time.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub suspect: bool,
     /// The value of the task's `key`, if it declares one.
@@ -75,7 +76,7 @@ pub struct Task {
 pub enum TaskStatus {
     /// It waits for the time of its next attempt.
     Scheduled,
-    /// It waits for a worker, or for room within its limits.
+    /// It waits for a worker, or for capacity under its limits.
     Ready,
     /// A worker holds its lease.
     Running,
@@ -114,7 +115,7 @@ pub struct TaskError {
     /// What guards read as `event.error.code`. Quorate's own codes are `lease_expired`, `timeout`,
     /// `outcome_unknown`, `input_invalid`, `output_invalid` and `transition_failed`.
     pub code: String,
-    /// An explanation for people.
+    /// A human-readable explanation.
     pub message: String,
     /// The stack trace of the handler.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -150,7 +151,7 @@ pub enum AttemptOutcome {
     Completed,
     /// The handler failed, or its lease ended.
     Failed,
-    /// The worker gave the task back.
+    /// The worker released the task.
     Released,
 }
 
@@ -227,7 +228,7 @@ pub struct TaskList {
     pub cursor: Option<String>,
 }
 
-/// The most ids in a [`RetryTasks`].
+/// The maximum number of ids in a [`RetryTasks`].
 pub const MAX_RETRIED_IDS: usize = 1_000;
 
 /// The body of `POST /v1/machines/{machine}/tasks/retry`. It needs either `ids` or `all`.
@@ -242,7 +243,7 @@ pub struct RetryTasks {
     pub task: Option<String>,
 }
 
-/// Starts a bulk job that ends the delays of all tasks that wait for a retry.
+/// Starts a bulk job that immediately retries all tasks that are in backoff.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
@@ -250,7 +251,7 @@ pub struct RetryAllTasks {
     /// Selects only tasks with this name.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub task: Option<String>,
-    /// Only finds out what would happen. This is a read, and starts no job.
+    /// Only reports what would happen. This is a read, and starts no job.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub dry_run: bool,
     /// With `dry_run`, the `cursor` of the previous response.
@@ -265,11 +266,11 @@ pub struct RetryAllTasks {
 pub struct TasksRetried {
     /// The number of tasks whose wait has ended.
     pub retried: u64,
-    /// Those of the `ids` that did not wait for a retry.
+    /// Those of the `ids` that were not waiting for a retry.
     pub skipped: Vec<SkippedTask>,
 }
 
-/// A task that did not wait for a retry.
+/// A task that was not waiting for a retry.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[cfg_attr(any(doc, not(feature = "exhaustive")), non_exhaustive)]

@@ -12,11 +12,11 @@ use crate::token::{Lease, TaskId};
 pub const MAX_POLL_TASKS: u32 = 1_000;
 /// The most task names in a [`Poll`].
 pub const MAX_POLL_NAMES: usize = 256;
-/// The most machines in a [`WaitForTasks`].
+/// The maximum number of machines in a [`WaitForTasks`].
 pub const MAX_WAIT_MACHINES: usize = 10_000;
-/// The most [`Report`]s in one request.
+/// The maximum number of [`Report`]s in one request.
 pub const MAX_REPORTS: usize = 1_000;
-/// The most leases in a [`Renew`] or a [`WaitForCancellations`].
+/// The maximum number of leases in a [`Renew`] or a [`WaitForCancellations`].
 pub const MAX_RENEWALS: usize = 10_000;
 /// The largest progress of a [`Renewal`], in bytes of JSON.
 pub const MAX_PROGRESS_BYTES: usize = 4 << 10;
@@ -32,11 +32,11 @@ pub struct Poll {
     /// Identifies this run of the worker, as in `HOST:PID:RANDOM`: 1 to 128 bytes, without control
     /// characters.
     pub worker: String,
-    /// The names of the tasks that the worker handles, 1 to 256. They take turns. The machine must
-    /// have at least one of them.
+    /// The names of the tasks that the worker handles, 1 to 256. They are served round-robin. The
+    /// machine must have at least one of them.
     pub tasks: Vec<String>,
-    /// The most tasks to lease, from 1 (the default) to 1,000. The response may have fewer, even if
-    /// more are ready.
+    /// The maximum number of tasks to lease, from 1 (the default) to 1,000. The response may have
+    /// fewer, even if more are ready.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub max: Option<u32>,
     /// Leases only tasks with this key.
@@ -158,7 +158,7 @@ pub enum Report {
         #[serde(default, skip_serializing_if = "std::ops::Not::not")]
         append_failed: bool,
     },
-    /// The worker gives the task back, without using up an attempt.
+    /// The worker returns the task to its queue, without using up an attempt.
     Release {
         /// The lease of the attempt.
         lease: Lease,
@@ -179,7 +179,7 @@ impl Report {
     }
 }
 
-/// What became of one report.
+/// The result of one report.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[cfg_attr(any(doc, not(feature = "exhaustive")), non_exhaustive)]
@@ -198,9 +198,9 @@ pub struct ReportResult {
 pub enum ReportStatus {
     /// The task has ended, and its invocation has the output.
     Completed,
-    /// The task will get another attempt.
+    /// The task will be retried.
     Retrying,
-    /// The task was given back.
+    /// The task was returned to its queue.
     Released,
     /// That was the last attempt, and the definition handles the failure.
     Handled,
@@ -250,7 +250,7 @@ pub struct Renew {
 pub struct Renewal {
     /// The lease that the poll returned.
     pub lease: Lease,
-    /// Replaces the task's progress, which later attempts get too: any JSON of up to 4 KiB.
+    /// Replaces the task's progress, which later attempts also receive: any JSON of up to 4 KiB.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub progress: Option<Value>,
 }
@@ -269,7 +269,7 @@ pub struct Renewed {
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[cfg_attr(any(doc, not(feature = "exhaustive")), non_exhaustive)]
 pub struct RenewalResult {
-    /// Whether the handler should go on.
+    /// Whether the handler should continue.
     pub status: LeaseStatus,
     /// The milliseconds from the renewal until the lease ends; 0 if it is lost.
     pub expires_in_ms: u64,
@@ -285,8 +285,8 @@ pub struct RenewalResult {
 pub enum LeaseStatus {
     /// The lease was renewed.
     Held,
-    /// The lease holds, but the task is cancelled or the attempt has timed out: stop the handler,
-    /// and report its outcome.
+    /// The lease is valid, but the task is cancelled or the attempt has timed out: stop the
+    /// handler, and report its outcome.
     Cancelled,
     /// The lease has ended, and another worker may be running the task.
     Lost,

@@ -31,7 +31,7 @@ pub struct Mutation {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub to: Option<String>,
     /// Only for creating an instance: initial values for the fields of the instance (its context).
-    /// Omitted fields get their defaults.
+    /// Omitted fields use their defaults.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub context: Option<Map<String, Value>>,
     /// For a proposal: the data of the event.
@@ -86,7 +86,8 @@ pub struct Mutation {
     /// Batches only: the request id of this line, as in the `Quorate-Request` header.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub request: Option<String>,
-    /// Batches only: for a creation without `id`, has the server choose one, as for a single creation.
+    /// Batches only: for a creation without `id`, makes the server choose one, as for a single
+    /// creation.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub generate_id: bool,
     /// Batches only: on a retry, the milliseconds since the first attempt of this line. It replaces
@@ -107,14 +108,14 @@ pub struct Mutation {
 #[serde(try_from = "ResponseFields")]
 #[cfg_attr(any(doc, not(feature = "exhaustive")), non_exhaustive)]
 pub struct LineResponse {
-    /// The number of the request line, from 1. Blank lines are counted, but get no response.
+    /// The number of the request line, from 1. Blank lines are counted, but have no response.
     pub line: u64,
     /// The outcome or the error of that line.
     #[serde(flatten)]
     pub result: LineResult,
 }
 
-/// The last line of a batch response. A response without it was cut, and the lines without a
+/// The last line of a batch response. A response without it was truncated, and the lines without a
 /// response may have been applied.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
@@ -137,7 +138,7 @@ pub struct BatchEnd {
 pub enum LineResult {
     /// This line has an outcome: created, committed, ignored, deferred, appended or rejected.
     Outcome(Outcome),
-    /// This line of the batch failed with an error. The other lines still get their own responses.
+    /// This line of the batch failed with an error. The other lines still have their own responses.
     Problem(Problem),
 }
 

@@ -50,14 +50,13 @@ pub struct Bulk {
     /// An operator's reason for forcing the target state or the deletion.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub force: Option<String>,
-    /// With `force` or `delete`: proceeds even if effects in the undo log may then be neither kept nor
-    /// undone.
+    /// With `force` or `delete`: proceeds even if this skips the compensation in the undo log.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub skip_undo: bool,
     /// The data of the event.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub data: Option<Map<String, Value>>,
-    /// Only finds out what would happen. This is a read, and starts no job.
+    /// Only reports what would happen. This is a read, and starts no job.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub dry_run: bool,
     /// With `dry_run`, the `cursor` of the previous response.
@@ -76,8 +75,8 @@ pub enum BulkOutcome {
     Rejected(Rejection),
 }
 
-/// An operation on many instances, incidents or tasks of one machine, which the cluster runs by
-/// itself. The result of a dry run has the same form.
+/// An operation on many instances, incidents or tasks of one machine, which the cluster runs in the
+/// background. The result of a dry run has the same form.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[cfg_attr(any(doc, not(feature = "exhaustive")), non_exhaustive)]
@@ -136,7 +135,7 @@ pub enum BulkKind {
     Migrate,
     /// Retries, resolves or discards incidents.
     Repair,
-    /// Ends the delays of tasks that wait for a retry.
+    /// Immediately retries tasks that are in backoff.
     RetryTasks,
 }
 

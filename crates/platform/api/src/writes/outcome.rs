@@ -242,7 +242,7 @@ pub struct Ignored {
 pub struct Deferred {
     /// The name of the deferred event.
     pub event: String,
-    /// Numbers the deferred events of the instance, from 0. A wait takes it as `deferred`.
+    /// Numbers the deferred events of the instance, from 0. Pass it to a wait as `deferred`.
     pub sequence: u64,
     /// The instance's state, unchanged.
     pub state: String,
@@ -348,7 +348,7 @@ pub enum RejectionCode {
     TooLarge,
     /// The request id was used before for another command.
     IdempotencyConflict,
-    /// The cluster stores as much data as its quota allows.
+    /// The storage quota is exceeded.
     QuotaExceeded,
     /// The lease has ended, or its task was cancelled.
     LeaseLost,

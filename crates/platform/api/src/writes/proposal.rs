@@ -21,8 +21,7 @@ pub struct Propose {
     /// transition leads there. The value is the operator's reason, which the history keeps.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub force: Option<String>,
-    /// With `force`: proceeds even if effects in the undo log may then be neither kept nor
-    /// undone.
+    /// With `force`: proceeds even if this skips the compensation in the undo log.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub skip_undo: bool,
     /// The event data. It is recorded in the history.

@@ -156,7 +156,7 @@ impl FromStr for Etag {
     }
 }
 
-/// A reader's place in a stream. Its text is `s-EPOCH-INDEX-STREAM-OFFSET`. To resume within a
+/// A reader's position in a stream. Its text is `s-EPOCH-INDEX-STREAM-OFFSET`. To resume within a
 /// page, replace the offset; treat the rest as opaque.
 ///
 /// Unlike an offset, it is refused by a later instance with the same id, and after a restore that

@@ -127,7 +127,7 @@ fn view(node: u64, nodes: [Value; 3]) -> ClusterStatus {
     }
 }
 
-/// Regression test: only the most complete status was examined, and node 2 reaches everybody.
+/// Regression test: only the most complete status was examined, and node 2 reaches all nodes.
 #[test]
 fn a_partial_partition_is_detected() {
     let well = || json!({});

@@ -265,7 +265,7 @@ impl Types {
     }
 
     /// Converts the fields of the type `owner`, which is at `path` in the definition. `outputs` are
-    /// the same fields in the other direction, whose types are reused where they fit.
+    /// the same fields in the other direction, whose types are reused where they are compatible.
     fn members(
         &mut self,
         fields: &[Field],

@@ -33,7 +33,7 @@ impl Scope {
         Scope(names.iter().map(|name| (*name).to_owned()).collect())
     }
 
-    /// Takes `name`, or if that is in use the first that is free of `name2`, `name3` and so on.
+    /// Reserves `name`, or if that is in use the first that is free of `name2`, `name3` and so on.
     pub(super) fn claim(&mut self, name: &str) -> String {
         let mut candidate = name.to_owned();
         let mut number = 1;

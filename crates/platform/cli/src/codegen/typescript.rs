@@ -92,7 +92,7 @@ fn object(out: &mut String, prefix: &str, name: &str, doc: &str, members: &[Memb
 }
 
 /// Wildcards are index signatures. Each has an object type of its own, because within one type the
-/// data of an event would have to fit that of the wildcards that match it.
+/// data of an event would have to be compatible with that of the wildcards that match it.
 fn events(out: &mut String, prefix: &str, all: &[Event]) {
     let data = |event: &Event| match &event.payload {
         Some(name) => format!("{prefix}{name}"),

@@ -24,12 +24,12 @@ pub(crate) enum ContextCommand {
         #[arg(long, value_name = "FILE")]
         token_file: Option<PathBuf>,
     },
-    /// Make a context the current one, for commands that name no other
+    /// Set the current context, which commands use by default
     Use {
         /// The name of the context
         #[arg(required_unless_present = "none")]
         name: Option<String>,
-        /// Have no current context
+        /// Unset the current context
         #[arg(long, conflicts_with = "name")]
         none: bool,
     },

@@ -155,7 +155,7 @@ pub(crate) enum Command {
     Transact(instance::transact::TransactArgs),
     /// Delete a finished instance, or a machine that has no instances
     Delete(instance::delete::DeleteArgs),
-    /// Let a child run on without its parent, which takes it as failed (operators only)
+    /// Detach a child from its parent, which treats it as failed (operators only)
     Abandon(instance::children::AbandonArgs),
     /// Propose an event to, or delete, all instances that match a filter, and manage such jobs
     #[command(subcommand, arg_required_else_help = true)]
@@ -187,7 +187,7 @@ pub(crate) enum Command {
 
     /// Sign in with your browser, through the cluster's OpenID provider
     Login(auth::login::LoginArgs),
-    /// Forget the session that `quorate login` has saved
+    /// Delete the session that `quorate login` has saved
     Logout,
     /// Manage tokens and roles
     #[command(subcommand, arg_required_else_help = true)]
@@ -213,13 +213,13 @@ pub(crate) enum Command {
     /// Create, list, verify and restore backups
     #[command(subcommand, arg_required_else_help = true)]
     Backup(backup::BackupCommand),
-    /// Show and update the rules of time zones that cron timers follow
+    /// Show and update the time zone rules that cron timers follow
     #[command(subcommand, arg_required_else_help = true)]
     TimeZones(time_zones::TimeZonesCommand),
 
     /// Diagnose cluster problems
     Doctor,
-    /// List, retry, resolve and discard work that has failed
+    /// List, retry, resolve and discard failed work (dead letters)
     #[command(subcommand, arg_required_else_help = true)]
     Incident(incident::IncidentCommand),
     /// Collect diagnostics for a bug report

@@ -109,14 +109,14 @@ async fn read(context: &mut Context, args: &ReadArgs) -> Result<Exit, CliError> 
     let mut left = args.limit.unwrap_or(u64::MAX);
     let mut is_first = true;
     loop {
-        // The first request does not wait, so that even an empty stream gives a cursor at once.
+        // The first request does not wait, so that even an empty stream gives a cursor immediately.
         let waits = args.follow && !std::mem::take(&mut is_first);
         let mut page = tokio::select! {
             page = read_page(client, &target, args, cursor, left, waits) => {
                 page.map_err(|error| CliError::from_read(error, &target.machine))?
             }
             () = signals.stop() => {
-                // A script must not take a part of the stream for all of it.
+                // A script must not mistake a part of the stream for all of it.
                 let printed = cursor.filter(|_| output.format != OutputFormat::Json);
                 let hint = printed.map(|cursor| format!("continue with --after {cursor}"));
                 return Err(CliError { hint, ..CliError::new(Exit::Error, "interrupted") });

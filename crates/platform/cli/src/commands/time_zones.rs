@@ -8,7 +8,8 @@ use crate::error::CliError;
 
 #[derive(clap::Subcommand, Debug)]
 pub(crate) enum TimeZonesCommand {
-    /// Show the release of the rules that the cluster uses, and the newest that a node has
+    /// Show the release of the time zone rules that the cluster uses, and the newest that a node
+    /// has
     Show,
     /// Make the whole cluster use the newest rules of the node that responds
     Update,

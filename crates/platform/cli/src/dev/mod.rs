@@ -57,8 +57,8 @@ pub(crate) struct DevArgs {
     /// and the instances are migrated to it
     #[arg(long, num_args = 1.., value_name = "FILE")]
     watch: Vec<PathBuf>,
-    /// For tests: let the time of machines stand still until a request advances it. A new cluster
-    /// starts at TIME, such as 2030-01-31T09:00:00Z, or else now
+    /// For tests: freeze the clock of machines until a request advances it. A new cluster starts at
+    /// TIME, such as 2030-01-31T09:00:00Z, or else now
     #[arg(long, value_name = "TIME", num_args = 0..=1, default_missing_value = "now")]
     #[arg(value_parser = test_clock::parse_start, conflicts_with = "demo")]
     test_clock: Option<u64>,
@@ -362,8 +362,8 @@ fn write_settings(
         "{SETTINGS_HEADER}\n\n[node]\nid = {id}\ndata_dir = {}\n\n[limits]\nsegment_bytes = \"8MiB\"\n",
         path(&node_dir(&args.data_dir, id))?
     );
-    // When a laptop sleeps, a virtual machine on it (Docker Desktop, WSL) sees the wall clock leap.
-    // Nobody should have to confirm that.
+    // When a laptop sleeps, a virtual machine on it (Docker Desktop, WSL) sees the wall clock jump.
+    // A developer should not have to confirm that.
     text.push_str("max_clock_leap = \"100years\"\n");
     // The default watermark is for a disk of the node's own. On a laptop or a CI runner with a few
     // gigabytes left, it would refuse all work.

@@ -34,7 +34,7 @@ pub(crate) enum ProcessState {
 /// An action on the process of a node.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Action {
-    /// Kill the process at once, as `kill -9` does.
+    /// Kill the process immediately, as `kill -9` does.
     Kill,
     Pause,
     Resume,
@@ -127,7 +127,7 @@ struct Supervisor {
 struct Running {
     child: Child,
     /// The pipe to the node's stdin. A byte starts a graceful shutdown. If the pipe closes, e.g.
-    /// because this process dies, the node exits at once.
+    /// because this process dies, the node exits immediately.
     stdin: ChildStdin,
     pid: Pid,
 }

@@ -79,7 +79,7 @@ async fn reload(
         sections.extend(loaded);
         return Ok(());
     }
-    // The instances follow at once, so an edit need not fit their old versions.
+    // The instances follow immediately, so an edit need not be compatible with their old versions.
     let texts: Vec<_> = edits.iter().map(|(_, text)| text.clone()).collect();
     let deployment = client.apply_all(texts).force().await?;
     sections.extend(loaded);

@@ -62,8 +62,8 @@ pub(crate) struct ExportArgs {
     /// Include rejected proposals in the history
     #[arg(long, requires = "history")]
     rejections: bool,
-    /// Export instances although they have these kinds of open work, which an import would repeat
-    /// or lose, e.g. `timers,tasks` or `all`; `streams` leaves out the records of streams
+    /// Export instances even if they have these kinds of open work, which an import would repeat or
+    /// lose, e.g. `timers,tasks` or `all`; `streams` leaves out the records of streams
     #[arg(long, value_name = "KINDS", value_delimiter = ',')]
     leave_out: Vec<String>,
 }
@@ -156,13 +156,13 @@ pub(crate) async fn run(global: &GlobalArgs, args: ExportArgs) -> Result<Exit, C
 
 fn spool_failure(error: &io::Error) -> CliError {
     CliError::new(Exit::Error, format!("cannot write a temporary file: {error}"))
-        .hint("set TMPDIR to a directory with room for the whole export")
+        .hint("set TMPDIR to a directory with enough disk space for the whole export")
 }
 
 fn copy_to_stdout(mut spool: File) -> io::Result<()> {
     spool.rewind()?;
     let mut stdout = io::stdout().lock();
-    // A file gets the exact data, but a terminal must not get its escape sequences.
+    // A file receives the exact data, but a terminal must not receive its escape sequences.
     if stdout.is_terminal() {
         for line in BufReader::new(spool).lines() {
             writeln!(stdout, "{}", escape_lines(&line?))?;
@@ -294,7 +294,7 @@ impl Exporter<'_> {
         let needs_streams = !leaves_out && streams::in_use(row).next().is_some();
         if needs_streams && self.format == Format::Csv {
             let what = format!(
-                "CSV has no place for the streams of {}/{}; nothing was written",
+                "CSV cannot represent the streams of {}/{}; nothing was written",
                 self.args.machine, row.id
             );
             return Err(CliError::new(Exit::Rejected, what)

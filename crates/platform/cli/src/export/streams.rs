@@ -192,7 +192,7 @@ impl Buffer {
                 (None, _) => None,
             };
         }
-        // An export has no tasks, so a reader of the copy would wait for these ends for ever.
+        // An export has no tasks, so a reader of the copy would wait for these ends forever.
         for attempt in open_attempts.into_values() {
             lines.push(&StreamRecord {
                 offset: extent.next_offset,

@@ -46,7 +46,7 @@ impl EarlierInstances {
              they were not created again"
         );
         let hint = format!(
-            "to send all rows anew, pass --attempt {}; the events of a log are then also \
+            "to send all rows again, pass --attempt {}; the events of a log are then also \
              proposed again to the instances that still exist",
             u64::from(attempt) + 1
         );

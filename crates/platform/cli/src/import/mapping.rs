@@ -33,7 +33,7 @@ pub(crate) struct Options {
     /// Translate a status value to a state or an event, e.g. past_due=Active.PastDue
     #[arg(long, value_name = "VALUE=NAME", value_parser = pair, value_delimiter = ',')]
     map: Vec<(String, String)>,
-    /// The unquoted cell that stands for NULL, e.g. '\N' [default: an empty one]
+    /// The unquoted cell that represents NULL, e.g. '\N' [default: an empty one]
     #[arg(long, value_name = "TEXT")]
     pub(crate) null: Option<String>,
     #[command(flatten)]
@@ -197,7 +197,7 @@ impl Mapping {
         Ok(Mapping { options, columns, times, is_table, definition, payloads })
     }
 
-    /// The columns of a table that have no place in an instance.
+    /// The columns of a table that map to no field of an instance.
     pub(crate) fn unused(&self) -> impl Iterator<Item = &str> {
         let unused = self.columns.iter().filter(|(_, role)| matches!(role, Role::Data(_)));
         unused.filter(|_| self.is_table).map(|(name, _)| name.as_str())

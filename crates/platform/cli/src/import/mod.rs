@@ -56,7 +56,7 @@ pub(crate) struct ImportArgs {
     /// What happens to the tasks that the import starts; required if the machine has any
     #[arg(long, value_name = "CHOICE")]
     tasks: Option<tasks::TaskChoice>,
-    /// Let imported instances create the children of their states anew; required if they could
+    /// Allow imported instances to start the children of their states again; required if they could
     #[arg(long)]
     start_children: bool,
     /// Import instances even if a timer is overdue, and so fires immediately
@@ -97,7 +97,7 @@ pub(crate) struct FileArgs {
     /// Where to write rejected rows [default: FILE.rejected.csv]
     #[arg(long, value_name = "FILE")]
     rejected: Option<PathBuf>,
-    /// Raise this number to send a file anew rather than resume, e.g. after deleting its
+    /// Raise this number to send a file from the start instead of resuming, e.g. after deleting its
     /// instances
     #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..), value_name = "N")]
     attempt: u32,
@@ -235,7 +235,7 @@ fn check_types(
     for column in rows.unused_columns() {
         let fields = definition.context().iter().map(|field| field.name.as_str());
         warn(&format!(
-            "column `{column}` is not imported: it is no field of the context{}",
+            "column `{column}` is not imported: it is not a field of the context{}",
             suggest(column, fields)
         ));
     }

@@ -79,8 +79,8 @@ pub(crate) struct RejectedRow {
     pub(crate) reason: Option<(&'static str, String)>,
 }
 
-/// The CSV file of rejected rows. It is created with the first rejected row, or at once if the user
-/// chose the path.
+/// The CSV file of rejected rows. It is created with the first rejected row, or immediately if the
+/// user chose the path.
 #[derive(Debug)]
 pub(crate) struct RejectedFile {
     path: PathBuf,

@@ -37,7 +37,7 @@ pub(crate) fn check(fields: &Mutation, kind: FileKind) -> Result<(), String> {
         }
         FileKind::Events { .. } if fields.state.is_some() || has_records => {
             return Err(
-                "a row with `state` or `records` is no event; use `quorate import`".to_owned()
+                "a row with `state` or `records` is not an event; use `quorate import`".to_owned()
             );
         }
         FileKind::Instances { .. } | FileKind::Events { .. } => {}

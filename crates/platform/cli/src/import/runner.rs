@@ -188,8 +188,8 @@ impl<'a> Runner<'a> {
         }
         let queue = self.queues.get_mut(&row.fields.id).expect("each row in flight has a lane");
         if std::mem::take(&mut row.creates) && !outcome.as_ref().is_some_and(is_refused) {
-            // A repeated import gets the stored reply `Created` again. Count the instance as new
-            // only if it was created after this import began.
+            // A repeated import receives the stored reply `Created` again. Count the instance as
+            // new only if it was created after this import began.
             match &outcome {
                 Some(Outcome::Created(created)) if created.index > self.start_index => {
                     self.counts.created += 1

@@ -33,7 +33,7 @@ pub(super) async fn refuse_effects(session: &Session) -> Result<(), CliError> {
         return Ok(());
     }
     let what = format!(
-        "{machine} starts work or sends messages, which the events would really do; nothing was proposed"
+        "{machine} starts work or sends messages, which the events would trigger; nothing was proposed"
     );
     Err(CliError::usage(what)
         .hint("add --allow-effects, or import the present states with `quorate import`"))

@@ -7,8 +7,8 @@ use unicode_width::{UnicodeWidthChar, UnicodeWidthStr};
 
 /// The number of spaces between columns.
 const GAP: u16 = 2;
-/// The most columns in one line of a cell. comfy-table 8.0.1 computes widths as `u16`, and has
-/// panicked on an overflow.
+/// The maximum number of columns in one line of a cell. comfy-table 8.0.1 computes widths as `u16`,
+/// and has panicked on an overflow.
 const MAX_LINE_WIDTH: usize = 60_000;
 
 /// Carries the column widths from the first page of a table to the later ones.

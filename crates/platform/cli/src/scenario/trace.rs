@@ -54,7 +54,7 @@ struct Trace {
 
 /// Plays `steps`, the value of `--run`, on the first of `definitions`.
 ///
-/// Unlike a scenario, it goes on after a rejection or an incident in a step without `expect`. It
+/// Unlike a scenario, it continues after a rejection or an incident in a step without `expect`. It
 /// then fails at the end, unless the incident has been repaired.
 pub(crate) fn run(
     output: &mut Output,

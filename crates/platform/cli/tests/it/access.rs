@@ -25,6 +25,7 @@ fn ca_alone(certs: &Path) -> String {
     ca.to_string_lossy().into_owned()
 }
 
+/// Threat: a client uses a revoked token on another node.
 #[test]
 fn revocation_takes_effect_on_all_nodes_immediately() {
     let dir = tempfile::tempdir().expect("a directory");
@@ -133,7 +134,7 @@ fn a_leaderless_node_serves_status_but_no_data() {
     for path in ["/v1/cluster", "/metrics", "/v1/access"] {
         assert_eq!(get("certs/client-ann", path), "200", "{path}");
     }
-    // These values are validated after the role check, so an authorized request gets 400.
+    // These values are validated after the role check, so an authorized request receives 400.
     for path in ["/v1/machines?limit=0", "/v1/watch?from=x"] {
         assert_eq!(
             [get("certs/client-ann", path), get("certs/node-1", path)],
@@ -144,6 +145,8 @@ fn a_leaderless_node_serves_status_but_no_data() {
 }
 
 /// An empty node may have lost the roles that kept a certificate from being an operator.
+///
+/// Threat: a client forms a new cluster, without roles, on a node that has lost its disk.
 #[test]
 fn only_an_operator_from_the_settings_initializes_a_cluster() {
     let dir = tempfile::tempdir().expect("a directory");
@@ -176,6 +179,7 @@ fn files(dir: &Path, found: &mut Vec<(String, Vec<u8>)>) {
     }
 }
 
+/// Threat (etcd audit, finding 12): a stolen disk or backup reveals credentials.
 #[test]
 fn tokens_never_leak_into_files_or_output() {
     let dir = tempfile::tempdir().expect("a directory");

@@ -63,7 +63,8 @@ fn dev_reloads_an_edited_definition_and_migrates_its_instances() {
     succeeds(&dev, &["propose", "door/1", "knock"]);
     dev.end("INT");
 
-    // The file still says version 1. If the start took that for an edit, the next one would be 4.
+    // The file still says version 1. If the start mistook that for an edit, the next one would be
+    // 4.
     let dev = start();
     succeeds(&dev, &["propose", "door/1", "knock"]);
     write(dir.path(), "door.toml", format!("{DOOR}on.ring = 'Shut'\n"));

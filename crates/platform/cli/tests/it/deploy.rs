@@ -24,7 +24,8 @@ fn certificates(dir: &Path) -> String {
     certs
 }
 
-/// The settings that a node gets from the arguments of `quorate server`, and from `QUORATE_CERTS`.
+/// The settings that a node receives from the arguments of `quorate server`, and from
+/// `QUORATE_CERTS`.
 fn settings(arguments: &[String], certs: &str) -> impl Fn(&str) -> String + use<> {
     let (server, flags) = arguments.split_first().expect("there is a command");
     assert_eq!(server, "server");

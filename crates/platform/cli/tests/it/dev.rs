@@ -231,8 +231,8 @@ fn a_second_cluster_in_the_same_directory_changes_nothing() {
     assert_eq!(settings(), before);
 }
 
-/// If `quorate dev` is killed, its nodes exit too, and a new `quorate dev` can use the same data at
-/// once.
+/// If `quorate dev` is killed, its nodes exit too, and a new `quorate dev` can use the same data
+/// immediately.
 #[test]
 fn a_killed_cluster_starts_again_at_once() {
     let dir = tempfile::tempdir().expect("a directory");

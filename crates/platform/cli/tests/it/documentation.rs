@@ -276,6 +276,8 @@ fn the_templates_have_no_warnings_and_their_commands_work() {
 
 /// Every command in docs/guides/lost-quorum.md must work, because an operator first uses that
 /// document in an emergency.
+///
+/// Known bug (etcd #12186): there is no way to recover from a lost quorum.
 #[test]
 fn the_lost_quorum_guide_works() {
     let dir = tempfile::tempdir().expect("a directory");

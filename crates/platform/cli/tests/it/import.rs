@@ -233,7 +233,11 @@ fn a_broken_file_is_refused_with_the_line_before_anything_is_proposed() {
         ),
         ("old.csv", b"id,state,entered_at\na,Init,1969-12-31T00:00:00Z\n", "is before 1970"),
         ("late.csv", b"id,state,entered_at\na,Init,2999-01-01T00:00:00Z\n", "is in the future"),
-        ("table.csv", b"id,state\na,Init\n", "line 2: a row with `state` or `records` is no event"),
+        (
+            "table.csv",
+            b"id,state\na,Init\n",
+            "line 2: a row with `state` or `records` is not an event",
+        ),
         ("twice.csv", b"id,event,id\na,start,b\n", "line 1: duplicate column `id`"),
         (
             "short.csv",

@@ -175,6 +175,8 @@ fn the_log_level_changes_at_runtime_and_logs_carry_trace_ids() {
 
 /// Regression test: idle connections used up the file descriptors, and the node stopped when its
 /// log needed the next segment.
+///
+/// Threat: an unauthenticated attacker exhausts a node's file descriptors.
 #[test]
 fn idle_connections_on_both_ports_leave_file_descriptors_for_the_log() {
     let dir = tempfile::tempdir().expect("a directory");
@@ -297,6 +299,8 @@ fn without_a_quorum_commands_explain_the_wait_and_time_out() {
 }
 
 /// The archive of `debug zip` must contain no secret, because operators attach it to bug reports.
+///
+/// Threat: a bug report leaks secrets.
 #[test]
 fn debug_zip_lists_missing_nodes_and_has_no_secrets() {
     let dir = tempfile::tempdir().expect("a directory");

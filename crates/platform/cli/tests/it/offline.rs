@@ -113,7 +113,7 @@ fn connection_refused_exits_with_6_and_a_hint() {
         let arguments = [&["--endpoint", &address], command].concat();
         let run = quorate(&arguments);
         run.check(6, &[&output, "err:is `quorate dev`", "err:QUORATE_ENDPOINTS"]);
-        // Regression test: the command printed "giving up after 10s" and then gave up at once.
+        // Regression test: the command printed "giving up after 10s" and then gave up immediately.
         assert!(!run.stderr.contains("giving up after"), "{run:#?}");
     }
 }
@@ -263,6 +263,8 @@ fn colours_are_for_terminals_only() {
 }
 
 /// Regression test: there was no warning if every user could change the data directory.
+///
+/// Threat (etcd audit, finding 3): other users can write to an existing data directory.
 #[cfg(unix)]
 #[test]
 fn a_world_writable_data_directory_gets_a_warning() {

@@ -1,5 +1,8 @@
 //! A cluster loses two of its three nodes forever, and the last node becomes a new cluster. If the
 //! old nodes return, the new cluster refuses them.
+//!
+//! Known bug (NuRaft #504): a node of another cluster joins.
+//! Known bug (etcd #19557, #20793, #20967): removed members come back from an old store.
 
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
@@ -82,7 +85,7 @@ fn a_survivor_becomes_a_new_cluster_that_refuses_old_nodes() {
     first.run(&["cluster", "resume"]).check(0, &["out:resumed"]);
     for (server, id) in [(&first, "a"), (&others[0], "b"), (&others[1], "c")] {
         server.run(&["get", &format!("lifecycle/{id}")]).check(0, &["out:Running"]);
-        // The new cluster has the responses of the old one. So a retry gets the first response
+        // The new cluster has the responses of the old one. So a retry receives the first response
         // again and is not applied twice.
         server.run(&["create", &format!("lifecycle/{id}"), "--key", id]).check(0, &["out:Init"]);
         server.run(&["propose", &format!("lifecycle/{id}"), "stop"]).check(0, &["out:Stopped"]);

@@ -293,7 +293,7 @@ fn an_export_notices_what_happens_to_a_stream_after_its_instance_was_listed() {
     assert_eq!(refused.stdout, "");
     refused.check(3, &["err:chat/1 expire faster", "err:use a backup"]);
 
-    // Another id with the same prefix must not take the place of a deleted instance.
+    // Another id with the same prefix must not be mistaken for a deleted instance.
     chat.sh("quorate create chat/10").check(0, &[]);
     let rest =
         chat.export_around_once(LIST, "quorate propose chat/1 close && quorate delete chat/1");

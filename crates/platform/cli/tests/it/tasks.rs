@@ -155,7 +155,7 @@ fn a_program_gets_its_task_and_its_success_is_never_repeated() {
         assert_eq!(job.task(id)["error"]["code"], "output_invalid");
     }
 
-    // A process in the background keeps the pipes open, but does not hold up the task.
+    // A process in the background keeps the pipes open, but does not block the task.
     job.create("daemon");
     job.work(r#"sleep 600 & echo $! > pid; echo '{"text":"ok"}'"#);
     assert_eq!(job.instance("daemon")["context"]["result"], "ok");
@@ -247,7 +247,7 @@ fn a_worker_that_cannot_work_exits_and_uses_no_attempts() {
 #[test]
 fn a_cancellation_and_a_timeout_end_the_whole_process_group() {
     let job = Fixture::start();
-    // The outer shell dies of SIGTERM at once; its child still gets the time to clean up.
+    // The outer shell dies of SIGTERM immediately; its child still gets the time to clean up.
     job.create("polite");
     let script = r#"sh -c 'trap "sleep 0.2; echo > cleaned; exit" TERM; echo > started; while :; do sleep 0.1; done'; true"#;
     let worker = job.worker("--max-tasks 1 --kill-after 10m", script);
@@ -367,7 +367,7 @@ fn queues_can_be_limited_and_no_command_starts_tasks_by_surprise() {
     let job = Fixture::start();
     let queue = || job.sh("quorate task queues job -o jsonl").json();
     job.sh("quorate task limit job/work --concurrency 4 --concurrency-per-key 3 --rate 2 --rate-per-key 1 --per 1m")
-        .check(0, &["out:4 at once, 3 at once for each key, 2 per 1m, 1 per 1m for each key (overridden)"]);
+        .check(0, &["out:4 concurrent, 3 concurrent for each key, 2 per 1m, 1 per 1m for each key (overridden)"]);
     for flags in ["", "--per 1m", "--rate 0", "--reset --rate 1"] {
         job.sh(&format!("quorate task limit job/work {flags}")).check(2, &[]);
     }

@@ -11,6 +11,7 @@ fn cert(dir: &str, arguments: &[&str]) -> Run {
     quorate(&[&["cert"], arguments, &["--dir", dir]].concat())
 }
 
+/// Threat: a client without a valid certificate reads or writes data.
 #[test]
 fn tls_requires_a_valid_client_certificate() {
     let dir = tempfile::tempdir().expect("a directory");

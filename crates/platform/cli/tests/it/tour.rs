@@ -199,6 +199,8 @@ fn ids_may_hold_anything_but_control_characters() {
 }
 
 /// Regression test: escape sequences in texts from users reached the terminal of an operator.
+///
+/// Threat: a client injects escape sequences into an operator's terminal.
 #[test]
 fn control_characters_are_escaped() {
     let dir = tempfile::tempdir().expect("a directory");

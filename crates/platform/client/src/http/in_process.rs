@@ -15,7 +15,7 @@ use tokio::sync::mpsc;
 use super::root_cause;
 use crate::error::AttemptErrorKind;
 
-/// The most bytes that a pipe buffers in each direction.
+/// The maximum number of bytes that a pipe buffers in each direction.
 const PIPE_BYTES: usize = 64 << 10;
 
 /// Passes the server its end of each new pipe.

@@ -137,7 +137,8 @@ impl Transport {
         self.stream(endpoint, call, time, signals, |_| {}).await
     }
 
-    /// Like `send`, but `consume` may take from the body of a successful response whenever it grows.
+    /// Like `send`, but `consume` may read from the body of a successful response whenever it
+    /// grows.
     pub(crate) async fn stream(
         &self,
         endpoint: &Endpoint,

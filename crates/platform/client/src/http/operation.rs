@@ -130,7 +130,7 @@ impl Operation {
     }
 
     /// Adds an idempotency key that was first sent `age` ago, so that a retry is not applied again
-    /// and gets the same response.
+    /// and receives the same response.
     pub(crate) fn key(self, key: &str, age: Duration) -> Result<Operation, ClientError> {
         check_key(key).map_err(|reason| {
             ClientError::InvalidArgument(format!("invalid key {key:?}: {reason}"))

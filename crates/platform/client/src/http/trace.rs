@@ -1,4 +1,5 @@
-//! W3C Trace Context: passes the caller's trace to the cluster, and a task's trace to its handler.
+//! W3C Trace Context: propagates the caller's trace to the cluster, and a task's trace to its
+//! handler.
 
 use hyper::header::{HeaderName, HeaderValue};
 use quorate_api::header::{BAGGAGE, TRACEPARENT, TraceContext};

@@ -28,7 +28,7 @@ impl Client {
         self.call_admin(&operation).await
     }
 
-    /// Starts to remove deleted and purged data from the files of all nodes.
+    /// Starts removing deleted and purged data from the files of all nodes.
     ///
     /// In `GET /v1/cluster`, `storage.compacting` is true at first. After that, a node is done when
     /// its `storage.compacted_index` has reached the cluster's `storage.compaction_index`.
@@ -43,10 +43,10 @@ impl Client {
         self.call(&operation).await
     }
 
-    /// Confirms the time after a leap of the clocks.
+    /// Confirms the time after a clock jump.
     ///
     /// Log time then follows the clocks again, and all timers up to the new time fire. If the
-    /// clocks have not leapt, nothing changes.
+    /// clocks have not jumped, nothing changes.
     ///
     /// It needs the role `operator`.
     ///
@@ -273,7 +273,7 @@ impl Client {
         self.call(&operation).await
     }
 
-    /// Starts to verify the files of all nodes.
+    /// Starts verifying the files of all nodes.
     ///
     /// Each node reads its whole state at one log index, and repairs any damage from its peers. It
     /// is done when `storage.verification.index` in its entry of `GET /v1/cluster` has reached
@@ -385,7 +385,7 @@ impl Client {
     /// Suspends a machine.
     ///
     /// Until it is resumed, its timers, tasks, messages and children wait, and it rejects
-    /// proposals. Use it to stop a machine that has run away. Reads still work.
+    /// proposals. Use it to stop a runaway machine. Reads still work.
     ///
     /// It needs the role `operator`. An idempotency key makes its retries safe.
     ///
@@ -491,9 +491,9 @@ impl Client {
         self.call(&operation).await
     }
 
-    /// Exchanges an authorization code for a person's tokens.
+    /// Exchanges an authorization code for a user's tokens.
     ///
-    /// The node passes the code on to the identity provider, with the client secret if it has one.
+    /// The node forwards the code to the identity provider, with the client secret if it has one.
     ///
     /// It needs no credentials, and is not retried after an unknown outcome.
     ///
@@ -535,9 +535,9 @@ impl Client {
         self.call(&operation).await
     }
 
-    /// Renews a person's tokens.
+    /// Renews a user's tokens.
     ///
-    /// The node passes the request on to the identity provider, with the client secret if it has
+    /// The node forwards the request to the identity provider, with the client secret if it has
     /// one.
     ///
     /// It needs no credentials, and is not retried after an unknown outcome.
@@ -652,10 +652,10 @@ impl Client {
         self.call(&operation).await
     }
 
-    /// Runs tasks now that wait for a retry.
+    /// Immediatelies retry tasks that are in backoff.
     ///
-    /// This ends their delays, and lets suspects run together again. They keep their inputs and
-    /// their counts of attempts. To run a failed task, retry its incident.
+    /// This ends their backoff, and lets suspects run concurrently again. They keep their inputs
+    /// and their counts of attempts. To run a failed task, retry its incident.
     ///
     /// It needs the role `operator`. An idempotency key makes its retries safe.
     ///

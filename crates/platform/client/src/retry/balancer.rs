@@ -14,7 +14,7 @@ const AVOID_TIME: Duration = Duration::from_secs(5);
 #[derive(Debug)]
 pub(crate) struct Balancer {
     all: Vec<(Endpoint, Breaker)>,
-    /// The endpoint that gets the next call, as an index into `all`.
+    /// The endpoint that receives the next call, as an index into `all`.
     preferred: Option<usize>,
     /// The position of the next endpoint in round-robin order.
     next: usize,

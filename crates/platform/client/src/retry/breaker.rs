@@ -1,5 +1,5 @@
-//! A circuit breaker: after several consecutive failures an endpoint gets no calls for a while, and
-//! then a single probe.
+//! A circuit breaker: after several consecutive failures an endpoint receives no calls for a while,
+//! and then a single probe.
 //!
 //! ```text
 //!             max_failures in a row                 open_time over: one probe is let through

@@ -15,7 +15,7 @@ use crate::{AttemptError, Client, ClientError, MAX_BATCH_BYTES};
 
 #[derive(Debug)]
 pub(super) struct Call {
-    /// Its place in the queue, which it also has in a retry.
+    /// Its position in the queue, which it also has in a retry.
     pub(super) number: u64,
     /// The request that it makes by itself.
     pub(super) operation: Operation,
@@ -36,7 +36,7 @@ pub(super) enum Verdict {
     /// The response has ended before the call had its turn.
     Requeue,
     BackOff(Arc<SharedFailure>),
-    /// The call has to go on in requests of its own.
+    /// The call has to continue in requests of its own.
     Alone,
 }
 
@@ -79,7 +79,7 @@ impl Client {
         Box::pin(self.send_with_retry(&call.operation, &mut attempts)).await
     }
 
-    /// Returns `None` if the call has to go on alone.
+    /// Returns `None` if the call has to continue alone.
     async fn send_queued(
         &self,
         format: Format,

@@ -30,11 +30,11 @@ pub(super) struct Permit {
 
 impl Capacity {
     pub(super) fn new(max_calls: usize) -> Capacity {
-        // Even a call that leaves at once passes through the queue.
+        // Even a call that is sent immediately passes through the queue.
         Capacity { max_calls: max_calls.max(1), usage: Arc::default() }
     }
 
-    /// Counts a new call, unless there is no room for it.
+    /// Counts a new call, unless the queue is at capacity.
     pub(super) fn admit(&self, bytes: usize) -> Result<Permit, ClientError> {
         let mut usage = lock(&self.usage);
         if usage.calls < self.max_calls && usage.bytes + bytes <= MAX_QUEUED_BYTES {
@@ -43,7 +43,7 @@ impl Capacity {
         let problem = Problem::new(
             ProblemCode::Overloaded,
             format!("{} calls with {} bytes are waiting already", usage.calls, usage.bytes),
-            "make fewer calls at once, or raise max_queued_calls",
+            "make fewer concurrent calls, or raise max_queued_calls",
         );
         let kind = AttemptErrorKind::of_problem(problem);
         let failures = vec![AttemptError { endpoint: "this client".to_owned(), kind }];

@@ -1,4 +1,5 @@
-//! Joins calls into one request, and splits its response into those that they would have got alone.
+//! Joins calls into one request, and splits its response into those that they would have received
+//! alone.
 
 use std::io::Write as _;
 use std::time::Duration;
@@ -158,7 +159,7 @@ fn split_reads(response: &mut RawResponse, sent: usize) -> Result<Vec<Answer>, S
     if results.len() != sent {
         return Err(format!("{} results for {sent} reads", results.len()));
     }
-    // Sending them again at once might never end.
+    // Sending them again immediately might never end.
     if results.iter().all(|result| result.unprocessed) {
         return Err("no read was processed".to_owned());
     }

@@ -1,6 +1,6 @@
 //! Concurrent calls share requests.
 //!
-//! A write or a read is a `call` in a `queue`, from which a task takes it into a `request` of the
+//! A write or a read is a `call` in a `queue`, from which a task moves it into a `request` of the
 //! right `format`. `waits` stay open for long, so they are scheduled in another way. `capacity`
 //! bounds both. `sessions` number the writes of a busy client.
 
@@ -48,7 +48,8 @@ impl Sharing {
     }
 }
 
-/// The most bytes that a request adds to an item: an age or a position, and punctuation.
+/// The maximum number of bytes that a request adds to an item: an age or a position, and
+/// punctuation.
 pub(crate) const ITEM_OVERHEAD_BYTES: usize = 80;
 
 /// How many of the first items, which have these sizes, fit into one request. An oversized item

@@ -1,4 +1,4 @@
-//! Decides when a request starts, and which calls it takes. There is no timer: calls gather only
+//! Decides when a request starts, and which calls it includes. There is no timer: calls gather only
 //! while the open requests keep the server busy anyway.
 
 use std::collections::BTreeMap;
@@ -42,7 +42,7 @@ struct State {
     is_starting: bool,
 }
 
-/// Takes a call out of the queue if its caller stops waiting.
+/// Removes a call from the queue if its caller stops waiting.
 struct Place<'a> {
     queue: &'a Queue,
     number: u64,
@@ -92,13 +92,13 @@ impl Queue {
         }
         state.is_starting = true;
         state.open_requests += 1;
-        // A runtime that is shutting down drops the slot at once.
+        // A runtime that is shutting down drops the slot immediately.
         drop(state);
         let slot = Slot { client: client.clone(), format: self.format, has_finished: false };
         tokio::spawn(slot.run());
     }
 
-    /// Takes the calls for the request that is starting.
+    /// Dequeues the calls for the request that is starting.
     fn take(&self, client: &Client) -> Vec<Member> {
         let mut state = lock(&self.state);
         let mut max_len = state.waiting.len();

@@ -1,5 +1,5 @@
-//! Takes some calls through the endpoints, until they are answered or have to back off. Each attempt
-//! is built anew, from the calls that still want it.
+//! Sends some calls to one endpoint after another, until they are answered or have to back off.
+//! Each attempt is built anew, from the calls that still want it.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -105,7 +105,7 @@ impl Request<'_> {
         Ok((result?, sent))
     }
 
-    /// Hands out the answers. The calls that remain go on to the next endpoint.
+    /// Hands out the answers. The calls that remain move to the next endpoint.
     fn on_response(
         &mut self,
         mut response: RawResponse,

@@ -92,7 +92,7 @@ impl Client {
                 return numbered;
             }
         }
-        // After an error the writes keep their keys, and the next second brings another attempt.
+        // After an error, the writes keep their keys, and the client retries in a second.
         let id = random_id();
         Box::pin(self.with_timeout(OPEN_TIMEOUT).open_session(id)).await.ok()?;
         lock(sessions).session = Some(Arc::new(Mutex::new(Session { id, ..Session::default() })));

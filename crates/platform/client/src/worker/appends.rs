@@ -68,7 +68,7 @@ impl HeldLease {
         self.append_failed.lock().await
     }
 
-    /// Keeps trying while the cause of a failure may pass, because the lease outlasts an outage too.
+    /// Retries after transient errors, because the lease outlasts an outage too.
     async fn send_append(&self, request: Append) -> Result<Appended, ClientError> {
         let key = random_key();
         let mut in_doubt_since: Option<Instant> = None;

@@ -1,8 +1,8 @@
 //! The main loop of a worker, which keeps its slots busy.
 //!
-//! A slot is free, set aside for a request that may bring a task, or used by an attempt. Outcomes
-//! go out in a poll for the slots that they have freed, so a busy worker needs one round trip for
-//! each task at most. Slots that stay free go to a long poll.
+//! A slot is free, reserved for a request that may bring a task, or used by an attempt. Outcomes go
+//! out in a poll for the slots that they have freed, so a busy worker needs one round trip for each
+//! task at most. Slots that stay free go to a long poll.
 //!
 //! With several machines, a long poll for one would keep those slots from the others. So each machine
 //! without a task is in an open *wait* instead, which only tells when it is ready.
@@ -312,7 +312,7 @@ impl<'a> MachineState<'a> {
         }
     }
 
-    /// Takes the slots for one request out of `share`.
+    /// Reserves the slots for one request from `share`.
     fn reserve(&mut self, share: &mut usize) -> usize {
         let slots = (*share).min(MAX_POLL_TASKS as usize);
         *share -= slots;

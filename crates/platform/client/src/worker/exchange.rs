@@ -19,9 +19,9 @@ pub(super) struct Exchange {
     /// The position of the machine among those of the worker.
     pub(super) machine: usize,
     pub(super) outcomes: Vec<Outcome>,
-    /// The slots that are set aside for the tasks of the response.
+    /// The slots that are reserved for the tasks of the response.
     pub(super) slots: usize,
-    /// All repetitions have the same idempotency key, so that they get the same tasks.
+    /// All repetitions have the same idempotency key, so that they receive the same tasks.
     key: String,
     pub(super) first_sent: Instant,
     /// The start of the first repetition that may have been applied, from which the key's age counts.

@@ -47,8 +47,8 @@ impl Leases {
     pub(super) fn insert(&self, task: &LeasedTask, sent: Instant) -> Arc<HeldLease> {
         let length = Duration::from_millis(task.lease_ms);
         let left = Duration::from_millis(task.expires_in_ms);
-        // The response may have been on its way for long, as when this process was paused. The
-        // renewal is then due at once, and the handler does not start before its result.
+        // The response may have been delayed, as when this process was paused. The renewal is then
+        // due immediately, and the handler does not start before its result.
         let renew_at = sent + length.min(left) / 3;
         let validity = Validity { fresh_until: renew_at, has_ended: false };
         let held = Arc::new(HeldLease {
@@ -131,7 +131,7 @@ impl HeldLease {
         lock(&self.unsent_progress).is_some()
     }
 
-    /// Takes the result of a renewal that was first sent at `sent_at`.
+    /// Processes the result of a renewal that was first sent at `sent_at`.
     fn on_renewal(&self, sent: &Renewal, sent_at: Instant, result: &RenewalResult) {
         lock(&self.unsent_progress).take_if(|newest| sent.progress.as_ref() == Some(newest));
         match result.status {
@@ -142,8 +142,9 @@ impl HeldLease {
         }
         let now = Instant::now();
         let left = Duration::from_millis(result.expires_in_ms);
-        // The server measured `left` at some time since `sent_at`, which is long ago if this process
-        // was paused. The next renewal is then due at once, and tells whether the lease still holds.
+        // The server measured `left` at some time since `sent_at`, which is long ago if this
+        // process was paused. The next renewal is then due immediately, and tells whether the lease
+        // still holds.
         let renew_at = sent_at + self.length / 3;
         let held_until = sent_at + left;
         let fresh_until = held_until.min(now + self.length / 3);
@@ -179,7 +180,7 @@ impl HeldLease {
     }
 }
 
-/// Rings at the earliest time that anybody has asked for since it last rang.
+/// Fires at the earliest time that any caller has requested since it last fired.
 #[derive(Clone, Debug, Default)]
 struct Alarm(watch::Sender<Option<Instant>>);
 

@@ -89,7 +89,7 @@ pub struct Worker {
     stop: CancellationToken,
 }
 
-/// A problem that does not end a worker; see [`Worker::on_error`].
+/// A non-fatal error of a worker; see [`Worker::on_error`].
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum WorkerError {
@@ -136,7 +136,7 @@ pub enum WorkerError {
         /// The reason.
         message: String,
     },
-    /// An outcome has come after the end of its lease, and was not applied.
+    /// An outcome was reported after the end of its lease, and was not applied.
     #[error("the lease {lease} for {machine}/{instance} had ended before its outcome was reported")]
     #[non_exhaustive]
     LeaseLost {
@@ -193,10 +193,10 @@ impl Worker {
     /// Sets the handler for a task, which is given by its name or by its generated type. Each
     /// attempt runs in a Tokio task of its own.
     ///
-    /// The handler returns the task's output, or a [`TaskError`]. A panic, or an input that does not
-    /// fit `T`, fails the attempt like an error. An output that does not fit the definition makes
-    /// the task wait for an operator, because the work is done and must not be repeated. If the
-    /// task declares no output, the value is ignored.
+    /// The handler returns the task's output, or a [`TaskError`]. A panic, or an input that does
+    /// not match `T`, fails the attempt like an error. An output that does not match the definition
+    /// makes the task wait for an operator, because the work is done and must not be repeated. If
+    /// the task declares no output, the value is ignored.
     pub fn task<T, F, Fut, O>(mut self, task: T, handler: F) -> Self
     where
         T: TaskType,
@@ -218,7 +218,8 @@ impl Worker {
         self
     }
 
-    /// Sets the most handlers that run at once, over all machines; at least 1. Default: 10.
+    /// Sets the maximum number of concurrent handlers, across all machines; at least 1. Default:
+    /// 10.
     pub fn concurrency(mut self, concurrency: usize) -> Self {
         self.concurrency = concurrency;
         self
@@ -236,21 +237,20 @@ impl Worker {
         self
     }
 
-    /// Sets how long handlers may go on after [`stop`](Self::stop). Default: 30 s.
+    /// Sets how long handlers may continue after [`stop`](Self::stop). Default: 30 s.
     pub fn stop_timeout(mut self, timeout: Duration) -> Self {
         self.stop_timeout = timeout;
         self
     }
 
-    /// Sets a function that is told of each problem. It must not block. Default: a `tracing`
-    /// warning.
+    /// Sets a callback for non-fatal errors. It must not block. Default: a `tracing` warning.
     pub fn on_error(mut self, hook: impl Fn(WorkerError) + Send + Sync + 'static) -> Self {
         self.on_error = Some(Arc::new(hook));
         self
     }
 
-    /// Works until [`stop`](Self::stop) is called and the handlers have ended. Dropping the future
-    /// drops all handlers at once; their attempts fail when their leases end.
+    /// Runs until [`stop`](Self::stop) is called and the handlers have ended. Dropping the future
+    /// drops all handlers immediately; their attempts fail when their leases end.
     ///
     /// # Errors
     ///
@@ -313,7 +313,8 @@ impl Worker {
         }
     }
 
-    /// Makes the worker stop polling, for good, and release the tasks that it has not started.
+    /// Starts a graceful shutdown: the worker permanently stops polling, and releases the tasks
+    /// that it has not started.
     ///
     /// Handlers that are still running after the [stop timeout](Self::stop_timeout) are
     /// [cancelled](Task::cancelled). If one then returns an error, its attempt fails with
@@ -322,7 +323,7 @@ impl Worker {
         self.stop.cancel();
     }
 
-    /// Each run has an id of its own, so that it hears only of its own cancellations.
+    /// Each run has an id of its own, so that it receives only its own cancellations.
     fn new_id(&self) -> String {
         let host = || gethostname::gethostname().to_string_lossy().into_owned();
         let name = self.name.clone().unwrap_or_else(host);

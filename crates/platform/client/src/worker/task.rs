@@ -1,4 +1,4 @@
-//! What a handler gets, and what it returns.
+//! What a handler receives, and what it returns.
 
 use std::backtrace::{Backtrace, BacktraceStatus};
 use std::error::Error;
@@ -61,8 +61,8 @@ impl<I> Task<I> {
         self.held.timeout_at.into_std()
     }
 
-    /// Records how far the handler has come, for operators and for later attempts. It does not
-    /// wait: the worker sends the newest value within about a second.
+    /// Reports progress, for operators and for later attempts. It does not wait: the worker sends
+    /// the newest value within about a second.
     ///
     /// # Errors
     ///
@@ -78,9 +78,9 @@ impl<I> Task<I> {
         Ok(())
     }
 
-    /// Appends items to a stream of the task's instance. They name this attempt, and readers learn
-    /// how it ends. Appends are stored once, in the order in which they are awaited. During an
-    /// outage, they are retried until the attempt is cancelled.
+    /// Appends items to a stream of the task's instance. They are tagged with this attempt, and
+    /// readers see its outcome. Appends are stored once, in the order in which they are awaited.
+    /// During an outage, they are retried until the attempt is cancelled.
     ///
     /// Returns `None` if the items were dropped because the attempt is [cancelled](Self::cancelled).
     /// That is not an error, so the handler can still return its output.
@@ -179,7 +179,7 @@ impl TaskError {
         TaskError::failure(handler_code(code.into()), message, true).stack(caller_stack())
     }
 
-    /// Gives the task back without using up an attempt. It is ready again after `delay`.
+    /// Returns the task to its queue without using up an attempt. It is ready again after `delay`.
     pub fn release(delay: Duration) -> TaskError {
         TaskError { kind: Kind::Release, delay: Some(delay) }
     }
@@ -332,7 +332,7 @@ fn typed<I: DeserializeOwned>(
     let input = serde_json::from_value(Value::Object(leased.input)).map_err(|error| {
         TaskError::unexpected(
             "type_mismatch",
-            format!("the input does not fit the handler's type: {error}"),
+            format!("the input does not match the handler's type: {error}"),
         )
     })?;
     Ok(Task {

@@ -104,7 +104,7 @@ async fn a_bad_handler_fails_only_its_own_task_even_if_the_hook_panics() {
     let cluster = start(expected.keys().chain(&["good"])).await;
     let client = cluster.client();
     client.create("job", json!({ "size": 256 })).id("mistyped").await.unwrap();
-    expected.insert("mistyped", "type_mismatch: the input does not fit");
+    expected.insert("mistyped", "type_mismatch: the input does not match");
     for idle in [client.worker("job"), client.worker("job").task(Work, handle).concurrency(0)] {
         assert_eq!(idle.run().await.unwrap_err().kind(), ErrorKind::InvalidArgument);
     }

@@ -1,6 +1,6 @@
 //! `backoff(attempt, base, cap)`: capped exponential backoff with *equal jitter*, as described by
 //! Marc Brooker in "Exponential Backoff And Jitter" (AWS Architecture Blog, 2015). Unlike full
-//! jitter, it never retries at once.
+//! jitter, it never retries immediately.
 
 use crate::foundation::hash::Hash;
 

@@ -1,4 +1,4 @@
-//! Adds months and days on the clocks of a time zone (ADR 115).
+//! Adds months and days on the clocks of a time zone (ADR 15).
 
 use std::fmt;
 use std::ops::Range;

@@ -1,4 +1,4 @@
-//! Finds out whether the values of an expression fit a declaration, without evaluating it.
+//! Checks whether an expression is compatible with a declaration, without evaluating it.
 //!
 //! The analysis is conservative. It follows literals, conditionals and copies of declared fields.
 //! Any other operation may yield every value of its type.

@@ -2,7 +2,7 @@
 //! Buffers.
 //!
 //! jiff supplies the calendar. The grammars are ours, because they decide what `apply` accepts, and
-//! jiff reads a superset of RFC 3339 that may grow (ADR 42).
+//! jiff reads a superset of RFC 3339 that may grow (ADR 15).
 
 use std::fmt;
 use std::ops::RangeInclusive;

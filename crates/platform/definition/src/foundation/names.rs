@@ -137,7 +137,7 @@ pub(crate) fn matches_wildcard(event: &str, wildcard: &str) -> bool {
         && wildcard.strip_suffix(".*").is_none_or(|prefix| has_prefix(event, prefix))
 }
 
-/// Whether only the cluster raises this event. Nobody can propose or send it.
+/// Whether only the cluster raises this event. Callers and instances cannot send it.
 pub fn is_built_in_event(event: &str) -> bool {
     event == SEND_REJECTED_EVENT
 }

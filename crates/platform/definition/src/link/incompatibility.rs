@@ -34,7 +34,7 @@ pub enum Effect {
     MayFail,
     /// A cancellation fails, but only an operator can cause one.
     FailsForOperators,
-    /// The work goes on without a field.
+    /// The work continues without a field.
     LeftOut,
 }
 

@@ -466,7 +466,7 @@ impl Pair<'_> {
             incompatibility.hint =
                 self.suggest(name, declared.len(), names).unwrap_or(incompatibility.hint);
         }
-        // Whoever has accepted a doubt about one expression has not accepted it about another.
+        // Accepting a possible failure of one expression does not accept it for another.
         if incompatibility.effect == Effect::MayFail
             && let Some((_, value)) = given.values.iter().find(|(name, _)| *name == field[0])
         {

@@ -67,8 +67,8 @@ fn find<'a>(fields: &'a [Field], path: &[String]) -> Option<&'a Field> {
 }
 
 impl Definition {
-    /// Returns the payloads that the data of `event` may have to fit: its own, or else that of each
-    /// wildcard that matches it, because the state decides among those.
+    /// Returns the payloads that the data of `event` may have to match: its own, or else that of
+    /// each wildcard that matches it, because the state decides among those.
     pub(super) fn payloads_for(&self, event: &str) -> Vec<&[Field]> {
         match self.event(event).and_then(|number| self.payload(number)) {
             Some(own) => vec![own],

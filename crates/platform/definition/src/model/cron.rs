@@ -1,7 +1,7 @@
 //! Cron schedules: which minutes of the calendar they name. Time zones are not involved here.
 //!
-//! The grammar is in `docs/reference/statecharts.md`. It decides what `apply` accepts, so it is
-//! parsed here and not by a library, whose dialect can change with a patch release. ADR 79 compares
+//! The grammar is in `docs/guides/timers.md`. It decides what `apply` accepts, so it is
+//! parsed here and not by a library, whose dialect can change with a patch release. ADR 15 compares
 //! the libraries, and says why the search is not left to one either.
 
 use std::str::FromStr;

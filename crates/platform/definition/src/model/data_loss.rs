@@ -8,7 +8,7 @@ use crate::model::definition::{Definition, Migration};
 
 impl Definition {
     /// Returns the path of a value in `context`, which belongs to this version, that neither `new`
-    /// nor the `migrate.context` of its `rules` has a place for. Defaults do not count. The path has
+    /// nor the `migrate.context` of its `rules` preserves. Defaults do not count. The path has
     /// `[]` for an item or a key, so it reveals no data.
     pub fn lost_value(
         &self,

@@ -504,8 +504,8 @@ impl Definition {
     }
 
     /// Returns the events and wildcards that have a transition in `configuration`, sorted by name.
-    /// Guards and roles are not considered. Built-in events are left out, because nobody can propose
-    /// them.
+    /// Guards and roles are not considered. Built-in events are left out, because callers cannot
+    /// propose them.
     pub fn allowed(&self, configuration: &Configuration) -> impl Iterator<Item = &str> {
         let mut handlers: Vec<_> = self.active(configuration).flat_map(|it| &it.handlers).collect();
         // The sort is stable, so the innermost handler of each event remains.

@@ -46,7 +46,8 @@ pub struct Stream {
     pub max_items: Option<u64>,
     /// `retention.maxAge`: how long an item is kept, in milliseconds.
     pub max_age_ms: Option<u64>,
-    /// Whoever appends without a transition needs one of these roles, unless the list is empty.
+    /// A caller that appends without a transition needs one of these roles, unless the list is
+    /// empty.
     pub roles: Vec<String>,
     /// The `description`.
     pub description: Option<String>,

@@ -172,7 +172,7 @@ impl Report {
         }
     }
 
-    /// Returns a report that skips the search for similar names. Nobody reads hints in `apply`.
+    /// Returns a report that skips the search for similar names. Hints are unused in `apply`.
     pub(crate) fn without_suggestions(format: Format) -> Report {
         Report { suggests: false, ..Report::new(format) }
     }

@@ -151,7 +151,7 @@ impl Writer {
     }
 }
 
-/// Takes a lower bound of the length of `value` from `room`, without reading what does not fit.
+/// Subtracts a lower bound of the length of `value` from `room`, without reading what does not fit.
 fn may_fit(value: &Value, room: &mut usize) -> bool {
     let take = |room: &mut usize, len| room.checked_sub(len).map(|left| *room = left).is_some();
     if let Value::Object(members) = value {

@@ -6,6 +6,7 @@ fn repeat(count: usize, line: impl Fn(usize) -> String) -> String {
     (0..count).map(|number| line(number) + "\n").collect()
 }
 
+/// Threat: a `definer` fills the nodes' memory with definitions that are large once compiled.
 #[test]
 fn the_footprint_covers_what_a_definition_allocates() {
     let negations = format!("[{}].size() > 0", vec!["!!!!!!!!!!!!!!!!true"; 100].join(","));

@@ -1,4 +1,4 @@
-//! Blocked work: accepted work that cannot run now (`docs/reference/incidents.md`, ADR 99).
+//! Blocked work: accepted work that cannot run now (`docs/reference/incidents.md`, ADR 19).
 //!
 //! After a transient error, the work is *waiting*, and the scheduler retries it. After any other
 //! error it is an *incident*, which an operator must repair. Both kinds are stored with the job

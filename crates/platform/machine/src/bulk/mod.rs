@@ -1,4 +1,4 @@
-//! Bulk jobs: operations on many instances, incidents or tasks, which the scheduler runs (ADR 50).
+//! Bulk jobs: operations on many instances, incidents or tasks, which the scheduler runs (ADR 19).
 //!
 //! A bulk job visits the items that existed at its start, in id order. Its cursor is replicated,
 //! and is written in the same log entry as its effects. So the job visits each item exactly once,

@@ -1,5 +1,5 @@
 //! Adds definitions and deletes machines without breaking the versions in use
-//! (`docs/reference/deployments.md`, ADR 100).
+//! (`docs/reference/deployments.md`, ADR 20).
 //!
 //! `decide_deployment` computes the effect of a deployment without changing anything. The command
 //! then applies that effect, whereas a dry run only describes it.

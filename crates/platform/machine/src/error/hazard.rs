@@ -1,4 +1,4 @@
-//! Why a migration refuses an instance (ADR 101).
+//! Why a migration refuses an instance (ADR 20).
 
 use quorate_api::migration::MigrationOverride;
 use quorate_definition::field::FieldError;

@@ -6,7 +6,7 @@
 //!
 //! A list, string or map that only grows would be repeated in every difference, so its new part is
 //! appended to the base instead, as one more JSON object (an *addition*). An event records the
-//! base's length at that time, and ignores later additions (ADR 116).
+//! base's length at that time, and ignores later additions (ADR 16).
 //!
 //! Once the differences stored against a base add up to its size, the next event stores a new base
 //! and *releases* the old one. Retention deletes the old base together with that event, because by

@@ -1,4 +1,4 @@
-//! The points at which a restore has set log time back (ADR 72).
+//! The points at which a restore has set log time back (ADR 7).
 //!
 //! Retention and lookups by time need timestamps that never decrease along the event log. After a
 //! reset, older events have timestamps in the future. They keep their recorded values, but are

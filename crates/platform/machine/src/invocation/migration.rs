@@ -1,4 +1,4 @@
-//! Matches the runs of an instance with the invocations of a new version (ADR 101).
+//! Matches the runs of an instance with the invocations of a new version (ADR 20).
 //!
 //! A run keeps the items and output type of the version that opened it. A migration either gives
 //! the run the `onDone` and `onError` of the new invocation with the same name, or cancels it.

@@ -1,5 +1,5 @@
 //! Invocations: which tasks and children an instance has, and what their outcomes mean for it
-//! (SCXML, section 6.4; `docs/reference/invocations.md`; ADR 99).
+//! (SCXML, section 6.4; `docs/reference/invocations.md`; ADR 19).
 //!
 //! Entering a state opens a *run* of each of its invocations, and leaving the state closes it. A
 //! run has *items*, which are tasks or children. A plain `invoke` is a run with one item.

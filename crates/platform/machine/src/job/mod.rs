@@ -1,4 +1,4 @@
-//! Jobs: the work that one log entry leaves to a later one (ADR 99).
+//! Jobs: the work that one log entry leaves to a later one (ADR 19).
 //!
 //! A job is written together with the change that causes it, and removed in the entry that runs it.
 //! Both are steps of the state machine, so a job runs exactly once.

@@ -3,7 +3,7 @@
 //! records a single migration.
 //!
 //! `chain` computes the result for one instance, and `guard` refuses it if that would repeat or
-//! drop work. A bulk job selects the instances (ADR 101).
+//! drop work. A bulk job selects the instances (ADR 20).
 
 mod chain;
 mod command;

@@ -1,4 +1,4 @@
-//! The steps that scenario files, `check --run` and the `simulate` operation share (ADR 117).
+//! The steps that scenario files, `check --run` and the `simulate` operation share (ADR 26).
 
 use quorate_api::batch::Mutation;
 use quorate_api::simulation::SimulationStep;

@@ -1,5 +1,5 @@
 //! Counts, for each machine, the transitions between each pair of states (an *edge*) with their
-//! durations (ADR 64), the rejected commands and the failed timers. The statistics API and the
+//! durations (ADR 16), the rejected commands and the failed timers. The statistics API and the
 //! metrics of a node both read these counts.
 //!
 //! | key | value |

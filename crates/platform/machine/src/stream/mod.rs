@@ -1,5 +1,5 @@
 //! Streams: append-only sequences of records that belong to an instance, but are stored apart from
-//! it (`docs/reference/streams.md`, ADR 114).
+//! it (`docs/reference/streams.md`, ADR 17).
 //!
 //! This module knows nothing about states or leases. An instance is identified by the event that
 //! created it, its *owner*.

@@ -1,4 +1,4 @@
-//! Keeps leases on real time while machines follow a test clock (ADR 118).
+//! Keeps leases on real time while machines follow a test clock (ADR 26).
 //!
 //! Workers renew by their own clocks. So advancing the test clock must not expire a lease, and a
 //! stopped test clock must not keep a dead worker's lease alive. Without a test clock, the *lease

@@ -1,4 +1,4 @@
-//! Lease expiry and renewal (ADR 102).
+//! Lease expiry and renewal (ADR 18).
 //!
 //! No worker can renew during an outage, so afterwards every lease runs for its full length again.
 //! Only the end time of the outage is stored, so the cost is independent of the number of leases.

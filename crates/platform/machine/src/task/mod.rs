@@ -1,5 +1,5 @@
 //! Tasks: the work that a state invokes, and that workers carry out (`docs/reference/tasks.md`, ADR
-//! 77).
+//! 18).
 //!
 //! ```text
 //!   state entered ──▶ ready ──poll──▶ running ──▶ ends with onDone or onError

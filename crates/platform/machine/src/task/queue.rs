@@ -255,7 +255,7 @@ impl Tasks {
     }
 
     /// Returns the time of the task clock, in milliseconds. It equals log time until a restore sets
-    /// log time back (ADR 72). The task clock never goes back, so that leases, delays and rate
+    /// log time back (ADR 7). The task clock never goes back, so that leases, delays and rate
     /// windows keep their lengths.
     pub(super) fn now_ms(&self) -> u64 {
         self.now_ms

@@ -1,4 +1,4 @@
-//! *Receipts* record the leases of tasks that were completed by a transaction (ADR 102).
+//! *Receipts* record the leases of tasks that were completed by a transaction (ADR 18).
 //!
 //! Such a task is deleted while its handler still runs, as it would be by a purge or a restore. The
 //! receipt lets the reply to a renewal or a report say that the task was completed, not lost.

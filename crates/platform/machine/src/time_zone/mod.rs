@@ -1,4 +1,4 @@
-//! The rules of time zones, as replicated state (ADR 79).
+//! The rules of time zones, as replicated state (ADR 15).
 //!
 //! Governments change these rules several times a year, so two nodes rarely have the same copy of
 //! them. `apply` therefore knows only the rules that a command has brought through the log. The

@@ -18,6 +18,7 @@ fn allocated_bytes(work: impl FnOnce()) -> u64 {
     allocation_counter::measure(work).bytes_total
 }
 
+/// Threat: a `definer` slows down other clients' commands by defining many machines.
 #[test]
 #[ignore = "needs a long run"]
 fn the_cost_of_a_command_does_not_depend_on_other_machines() {
@@ -66,6 +67,7 @@ fn define_large_machines(driver: &mut Driver, prefix: &str) -> usize {
     (0..).take_while(is_added).take(40).count()
 }
 
+/// Threat: a `definer` fills the nodes' memory with definitions that are large once compiled.
 #[test]
 fn the_limit_on_definitions_bounds_their_memory() {
     const LIMIT: u64 = 32 << 20;
@@ -75,6 +77,7 @@ fn the_limit_on_definitions_bounds_their_memory() {
     assert!(memory.bytes_current < LIMIT.cast_signed(), "{} bytes", memory.bytes_current);
 }
 
+/// Threat: one `definer` exhausts the memory for definitions.
 #[test]
 fn one_principal_cannot_use_all_memory_for_definitions() {
     let mut driver = Driver::new(Limits { max_definitions_bytes: 1 << 20, ..Limits::default() });
@@ -90,6 +93,7 @@ fn one_principal_cannot_use_all_memory_for_definitions() {
     assert!(first > 10 && second >= first / 2 - 1, "{first} and then {second}");
 }
 
+/// Threat: a client delays another machine's timers with a backlog of its own.
 #[test]
 fn a_backlog_of_timers_in_one_machine_does_not_delay_another() {
     let mut driver = Driver::new(Limits { max_instances_per_timer_step: 10, ..Limits::default() });
@@ -134,6 +138,7 @@ fn assert_log_is_bounded(driver: &Driver) {
     assert!(bytes < 4 * FEED_BYTES, "the event log has {bytes} bytes");
 }
 
+/// Threat: a client causes events faster than the old ones are removed.
 #[test]
 fn cleaning_keeps_pace_with_timers() {
     let mut driver = churning_instances("timeout = '1ms'\nonTimeout = 'A'");
@@ -145,6 +150,8 @@ fn cleaning_keeps_pace_with_timers() {
 }
 
 /// Wake entries are rare while a caller keeps the log full.
+///
+/// Threat: a client causes events faster than the old ones are removed.
 #[test]
 fn cleaning_keeps_pace_with_callers() {
     let mut driver = churning_instances("on.go = { target = 'A', reenter = true }");
@@ -212,7 +219,7 @@ fn overwhelmed_machine(schedule: &str) -> Driver {
     driver
 }
 
-/// Until it does, it holds up the tasks and the messages of its machine.
+/// Until it does, it blocks the tasks and the messages of its machine.
 #[test]
 fn an_instance_with_expensive_repeating_timers_catches_up() {
     let mut driver = overwhelmed_machine("every = '1ms'");

@@ -142,8 +142,8 @@ impl Authenticator {
         Ok(self.principals.borrow().clone())
     }
 
-    /// Fails if the credential has expired, or if the key that signed it is no longer trusted.
-    /// Whoever has stolen a key chooses the expiry, so that alone would not end their watches.
+    /// Fails if the credential has expired, or if the key that signed it is no longer trusted. An
+    /// attacker who has stolen a key chooses the expiry, so that alone would not end their watches.
     pub(crate) fn check_validity(&self, caller: &Caller) -> Result<()> {
         caller.check_expiry()?;
         let signer = self.oidc.as_ref().zip(caller.provider_key);

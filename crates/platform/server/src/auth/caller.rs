@@ -19,17 +19,17 @@ use crate::error::{ApiError, Result};
 /// An authenticated principal.
 #[derive(Clone, Debug)]
 pub(crate) struct Caller {
-    /// Only the names of nodes and of the clients in their processes contain a space, as in `node 3`.
-    /// Only those of people contain a `#`, as in `https://login.example.com#24400320`.
+    /// Only the names of nodes and of the clients in their processes contain a space, as in
+    /// `node 3`. Only those of users contain a `#`, as in `https://login.example.com#24400320`.
     pub(crate) name: Arc<str>,
-    /// The readable name of a person. It is not unique, and may change.
+    /// The readable name of a user. It is not unique, and may change.
     pub(crate) display_name: Option<String>,
     /// When the credential expires, in milliseconds since the Unix epoch.
     pub(crate) expires_ms: Option<u64>,
     pub(crate) grants: Vec<Grant>,
-    /// Why the token of a person names no groups, if that may have cost them roles.
+    /// Why the token of a user names no groups, if that may have cost them roles.
     pub(crate) groups_warning: Option<String>,
-    /// The fingerprint of the key that has signed the token of a person.
+    /// The fingerprint of the key that has signed the token of a user.
     pub(crate) provider_key: Option<Hash>,
     /// The hash of the bearer token, if the caller used one.
     pub(crate) token: Option<Hash>,
@@ -79,7 +79,7 @@ impl Caller {
         Err(ApiError::new(ProblemCode::Unauthenticated, detail, hint))
     }
 
-    /// The name, after the readable name of a person.
+    /// The name, after the readable name of a user.
     pub(crate) fn describe(&self) -> String {
         match &self.display_name {
             Some(display_name) => format!("{display_name} ({})", self.name),

@@ -5,7 +5,7 @@
 //! are in the operations of [`crate::service`].
 //!
 //! - `authenticator`: resolves credentials against the replicated table of principals
-//! - `oidc`: the roles of people, from the tokens of an OpenID provider
+//! - `oidc`: the roles of users, from the tokens of an OpenID provider
 //! - `caller`: an authenticated principal, and the request ids that belong to it
 //! - `audit`: the rate-limited audit log
 

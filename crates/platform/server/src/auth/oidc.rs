@@ -1,6 +1,6 @@
-//! Single sign-on: accepts the JSON Web Tokens of an OpenID provider (ADR 87).
+//! Single sign-on: accepts the JSON Web Tokens of an OpenID provider (ADR 22).
 //!
-//! The claims of a token say who the person is and which roles they have. Nothing about people is
+//! The claims of a token say who the user is and which roles they have. Nothing about users is
 //! replicated. The protocol is left to an [`IdentityProvider`].
 
 use std::collections::BTreeMap;
@@ -22,7 +22,7 @@ use crate::config::oidc::{parse_parameters, parse_role};
 use crate::error::{ApiError, Result};
 use crate::net::quota::{ClientId, FairSemaphore};
 
-/// With the limit on the issuer, these keep a person's actor within `MAX_ACTOR_BYTES`.
+/// With the limit on the issuer, these keep a user's actor within `MAX_ACTOR_BYTES`.
 const MAX_SUBJECT_BYTES: usize = 63;
 const MAX_DISPLAY_NAME_BYTES: usize = 60;
 /// Anyone can ask for an exchange, and the provider must not suffer from that.
@@ -43,7 +43,7 @@ pub type ConnectToProvider = fn(issuer: &str, settings: &OidcSettings) -> Arc<dy
 pub trait IdentityProvider: Send + Sync {
     /// Fetches the provider's keys at intervals. Never returns.
     async fn keep_keys_current(&self);
-    /// Says why the keys cannot be fetched, and what that means for people.
+    /// Says why the keys cannot be fetched, and what that means for users.
     fn failure(&self) -> Option<String>;
     /// Fails if a key that has verified a token is no longer trusted.
     fn check_key(&self, fingerprint: Hash) -> Result<()>;
@@ -65,7 +65,7 @@ pub struct VerifiedToken {
     pub key: Hash,
 }
 
-/// The credential of a person that the provider exchanges for tokens.
+/// The credential of a user that the provider exchanges for tokens.
 #[expect(missing_debug_implementations, reason = "it holds secrets")]
 pub enum TokenRequest {
     /// An authorization code (RFC 6749, section 4.1.3).
@@ -110,7 +110,7 @@ impl Provider {
         Ok(Caller { provider_key: Some(key), ..self.person(&claims)? })
     }
 
-    /// Returns what the console and the CLI need to send a person to the provider.
+    /// Returns what the console and the CLI need to send a user to the provider.
     pub(crate) async fn client(&self) -> Result<OidcClient> {
         let mut url = self.remote.authorization_endpoint().await?;
         for (name, value) in &self.parameters {
@@ -124,7 +124,7 @@ impl Provider {
         })
     }
 
-    /// Gets tokens for an anonymous caller, within a limit on the rate of failures (ADR 109).
+    /// Gets tokens for an anonymous caller, within a limit on the rate of failures (ADR 22).
     pub(crate) async fn exchange(
         &self,
         source: &ClientId,
@@ -137,7 +137,7 @@ impl Provider {
             let detail = "code_verifier must have 43 to 128 characters";
             return Err(ApiError::invalid_argument(
                 detail,
-                "send the value behind the authorization request",
+                "send the value used for the authorization request",
             ));
         }
         // This waits for the discovery of the endpoints, which must not count as part of the request.
@@ -184,7 +184,7 @@ impl Provider {
 
 /// Returns the groups in the claim `name`, or says why the token has none.
 fn groups<'a>(claims: &'a Value, name: &str) -> Result<&'a [Value], String> {
-    // With some providers, people can enter any address.
+    // With some providers, users can enter any address.
     if name == "email" && claims["email_verified"] != true {
         return Err("the provider has not verified the email address, so it gives no roles".into());
     }
@@ -195,7 +195,7 @@ fn groups<'a>(claims: &'a Value, name: &str) -> Result<&'a [Value], String> {
         Value::Array(groups) => Ok(groups),
         group @ Value::String(_) => Ok(std::slice::from_ref(group)),
         Value::Null if is_elsewhere => Err(
-            "the provider has left the groups out of the token, as Entra does for people in more \
+            "the provider has left the groups out of the token, as Entra does for users in more \
              than 200. Have it send only the groups that are assigned to Quorate, or use app roles"
                 .into(),
         ),
@@ -211,7 +211,8 @@ fn claim<'a>(claims: &'a Value, name: &str) -> &'a Value {
     claims.get(name).unwrap_or_else(|| name.split('.').fold(claims, |object, key| &object[key]))
 }
 
-/// A subject that does not fit is replaced by its hash, which is longer than any that does.
+/// A subject that is too long or invalid is replaced by its hash, which is longer than any valid
+/// subject.
 fn principal_name(issuer: &str, subject: &str) -> String {
     if subject.len() <= MAX_SUBJECT_BYTES && subject.bytes().all(|byte| byte.is_ascii_graphic()) {
         return format!("{issuer}#{subject}");
@@ -219,7 +220,7 @@ fn principal_name(issuer: &str, subject: &str) -> String {
     format!("{issuer}#{}", Hash::of(&[subject.as_bytes()]))
 }
 
-/// People can often choose their names. Without spaces and parentheses, none can pass for another
+/// Users can often choose their names. Without spaces and parentheses, none can impersonate another
 /// actor, such as `alice for bob`.
 fn display_name(claimed: &str) -> String {
     let mut name = String::new();

@@ -71,7 +71,7 @@ pub enum ArchiveError {
     NotEmpty(String),
     /// The cluster has used this location before, but its archive is no longer there.
     #[error(
-        "the archive has vanished. If it is on a share, mount that; if it is lost, start anew with `quorate backup init URL`"
+        "the archive has vanished. If it is on a share, mount that; if it is lost, reinitialize it with `quorate backup init URL`"
     )]
     Vanished,
     /// The object with this name can be read, but the store leaves it out of its listings.

@@ -1,4 +1,4 @@
-//! Continuous backups, backup files, and restores to a point in time (ADR 84 and ADR 104).
+//! Continuous backups, backup files, and restores to a point in time (ADR 21).
 //!
 //! An *archive* is a directory, a prefix in a bucket, or a file. It holds *bases*, which are the files of a
 //! checkpoint, and the committed log that follows them. A restore copies a base before the wanted

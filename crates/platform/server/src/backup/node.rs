@@ -199,7 +199,7 @@ impl Source for Leader<'_> {
         if entries.is_empty() {
             return Err(ArchiveError::node("the log has ended early"));
         }
-        // A restore would apply a skipped entry like any other, and get another history (ADR 92).
+        // A restore would apply a skipped entry like any other, and get another history (ADR 11).
         let is_skipped = |entry: &Entry| self.skipped.iter().any(|it| it.entry() == entry.id);
         Ok(entries.into_iter().take_while(|entry| !is_skipped(entry)).collect())
     }
@@ -219,7 +219,7 @@ impl Source for Leader<'_> {
     }
 }
 
-/// A backup file on its way to a client. The node serves no other one until it is dropped.
+/// A backup file that is being sent to a client. The node serves no other one until it is dropped.
 pub(crate) struct BackupFile {
     backup: Backup,
     writer: FileWriter,

@@ -28,8 +28,8 @@ pub struct BaseSummary {
 }
 
 impl Archive {
-    /// Reads everything that a restore could need, and compares the checksums. The cluster may go on
-    /// writing to the archive meanwhile.
+    /// Reads everything that a restore could need, and compares the checksums. The cluster may
+    /// continue writing to the archive meanwhile.
     ///
     /// # Errors
     /// [`ArchiveError::Broken`] if the archive is forked, or if an object is missing, damaged or from

@@ -33,7 +33,7 @@ impl ServerConfig {
         (is_set || !self.cluster.members.is_empty()).then_some(self.node.id)
     }
 
-    /// Returns the id that the node will have, or `None` if it is about to get one by joining.
+    /// Returns the id that the node will have, or `None` if it is about to receive one by joining.
     pub fn node_id(&self) -> Option<u64> {
         let stored = || NodeIdentity::read(&self.node.data_dir).ok()?.map(|it| it.node.get());
         self.given_id().or_else(stored).or(self.cluster.join.is_empty().then_some(self.node.id))

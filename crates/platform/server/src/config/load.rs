@@ -1,7 +1,7 @@
 //! Merges defaults, the file, environment variables and flags, in that order.
 //!
 //! The `config` crate does the merging. Serde stops at the first error and `config` keeps no line
-//! numbers, so each value is first deserialized on its own. That reports every mistake at once,
+//! numbers, so each value is first deserialized on its own. That reports every mistake in one run,
 //! each with its location.
 
 use std::collections::BTreeMap;

@@ -1,4 +1,4 @@
-//! Divides `limits.memory` among the caches and buffers of a node (ADR 97).
+//! Divides `limits.memory` among the caches and buffers of a node (ADR 23).
 
 use sysinfo::System;
 

@@ -86,7 +86,7 @@ pub struct ServerConfig {
     pub log: LogSettings,
     /// Trace export.
     pub traces: TraceSettings,
-    /// For tests only: gives a new cluster a clock that stands still at this Unix time, in
+    /// For tests only: gives a new cluster a clock that is frozen at this Unix time, in
     /// milliseconds, until a request advances it. Such a cluster needs this at every start.
     ///
     /// It is not a setting, so that no file or environment variable can turn it on.

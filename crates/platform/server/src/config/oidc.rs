@@ -9,7 +9,7 @@ use crate::outbound::Route;
 
 /// Where an issuer describes itself (OpenID Connect Discovery 1.0, section 4).
 pub const DISCOVERY_PATH: &str = "/.well-known/openid-configuration";
-/// The issuer is a part of a person's actor, whose length is limited.
+/// The issuer is a part of a user's actor, whose length is limited.
 pub(crate) const MAX_ISSUER_BYTES: usize = 120;
 /// The parameters that the flow depends on, or that a browser must not see.
 const RESERVED_PARAMETERS: [&str; 10] = [
@@ -73,7 +73,7 @@ pub(crate) fn parse_parameters(items: &[String]) -> Result<BTreeMap<String, Stri
         let parts = item.split_once('=').filter(|(name, _)| !name.is_empty());
         let (name, value) = parts.ok_or_else(|| format!("expected NAME=VALUE, found {item:?}"))?;
         if RESERVED_PARAMETERS.contains(&name) {
-            return Err(format!("Quorate takes care of `{name}` itself; remove it"));
+            return Err(format!("Quorate sets `{name}` itself; remove it"));
         }
         if parameters.insert(name.to_owned(), value.to_owned()).is_some() {
             return Err(format!("has `{name}` twice; keep one of them"));

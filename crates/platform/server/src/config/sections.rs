@@ -19,7 +19,8 @@ use super::value::{self, List, Mode, Optional, OptionalSize, Secret, Size, TextL
 #[non_exhaustive]
 pub struct NodeSettings {
     /// The id of this node, starting at 1. With `tls.certs`, it defaults to the id in the node's
-    /// certificate. A node that joins gets its id from the cluster, and its data directory keeps it.
+    /// certificate. A node that joins receives its id from the cluster, and its data directory
+    /// keeps it.
     pub id: u64,
     /// The directory that holds the log and the state.
     pub data_dir: PathBuf,
@@ -53,8 +54,8 @@ pub struct ClusterSettings {
     /// nodes. It is not secret, and not part of a backup.
     #[serde(with = "Optional")]
     pub name: Option<String>,
-    /// Keeps a node out of the wrong cluster. Must be the same on all nodes, except those that join
-    /// with a certificate. The default is `quorate`.
+    /// Prevents a node from joining the wrong cluster. Must be the same on all nodes, except those
+    /// that join with a certificate. The default is `quorate`.
     #[serde(serialize_with = "value::mask")]
     pub token: String,
     /// The initial members, including this node. Must be the same on all of them. Each is a table
@@ -138,12 +139,12 @@ impl Default for ListenSettings {
 #[serde(default, deny_unknown_fields)]
 #[non_exhaustive]
 pub struct AdvertiseSettings {
-    /// The `host:port` that clients connect to, if it differs from `listen.api`. Port 0 stands for
-    /// the listen port.
+    /// The `host:port` that clients connect to, if it differs from `listen.api`. Port 0 means the
+    /// listen port.
     #[serde(with = "Optional")]
     pub api: Option<String>,
-    /// The `host:port` that other nodes connect to, if it differs from `listen.peer`. Port 0 stands
-    /// for the listen port.
+    /// The `host:port` that other nodes connect to, if it differs from `listen.peer`. Port 0 means
+    /// the listen port.
     #[serde(with = "Optional")]
     pub peer: Option<String>,
 }
@@ -184,7 +185,7 @@ pub struct OidcSettings {
     /// The id of the client that you have registered with the provider. Tokens with this audience
     /// are accepted.
     pub client_id: String,
-    /// The secret of that client, if it has one. Only the provider ever gets it.
+    /// The secret of that client, if it has one. It is only sent to the provider.
     #[serde(with = "Secret")]
     pub client_secret: Option<String>,
     /// Further audiences to accept, such as that of the access tokens of your services.
@@ -200,15 +201,14 @@ pub struct OidcSettings {
     pub authorization_parameters: Vec<String>,
     /// The claim with the name that histories show beside the issuer and the subject.
     pub name_claim: String,
-    /// The claim with the groups of a person. Dots lead into nested objects, as in
-    /// `realm_access.roles`.
+    /// The claim with the groups of a user. Dots select nested objects, as in `realm_access.roles`.
     pub groups_claim: String,
     /// The roles of each group, as `GROUP=ROLE`, such as `support=proposer:order`. The group `*` is
     /// everyone who can sign in.
     #[serde(with = "TextList")]
     pub roles: Vec<String>,
-    /// While a node cannot fetch the provider's keys, it trusts its last copy until that is this
-    /// old. Then it accepts no more tokens of the provider.
+    /// While a node cannot fetch the provider's keys, it trusts its cached copy up to this age.
+    /// After that, it rejects the provider's tokens.
     #[serde(with = "Time")]
     pub max_key_age: Duration,
 }
@@ -247,7 +247,8 @@ pub struct StorageSettings {
     #[serde(with = "Size")]
     pub scrub_rate: u64,
     /// The watermark: the free disk space below which the cluster refuses new instances, so that
-    /// room is left to finish work and to delete. If unset, a tenth of the disk, and at most 4 GiB.
+    /// space is left to finish work and to delete. If unset, a tenth of the disk, and at most 4
+    /// GiB.
     #[serde(with = "OptionalSize")]
     pub reserved_space: Option<u64>,
 }
@@ -272,7 +273,7 @@ pub struct BackupSettings {
     /// How often the new part of the log is uploaded. A restore can lose about this much.
     #[serde(with = "Time")]
     pub interval: Duration,
-    /// The longest time between two bases. A restore applies the log since the last base.
+    /// The maximum time between two base backups. A restore replays the log since the last one.
     #[serde(with = "Time")]
     pub base_interval: Duration,
     /// How often the leader checks that a restore would work. Each check lists the whole archive.
@@ -336,7 +337,7 @@ pub struct LimitSettings {
     /// How far the timestamp of an entry may be from the clocks of a quorum.
     #[serde(with = "Time")]
     pub max_clock_skew: Duration,
-    /// The largest step forward of the clocks that log time follows without a confirmation.
+    /// The largest forward clock jump that log time follows without a confirmation.
     #[serde(with = "Time")]
     pub max_clock_leap: Duration,
 }
@@ -391,7 +392,7 @@ pub struct TimeoutSettings {
     #[serde(with = "Time")]
     pub response: Duration,
     /// How long a node keeps serving after SIGTERM or SIGINT while `/readyz` fails, so that load
-    /// balancers can stop sending requests before the port closes. With `0s` it stops at once.
+    /// balancers can stop sending requests before the port closes. With `0s` it stops immediately.
     #[serde(with = "Time")]
     pub drain: Duration,
     /// How long shutdown waits for requests in progress, after `timeouts.drain`.

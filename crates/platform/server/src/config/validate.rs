@@ -258,7 +258,7 @@ fn check_ldap_names(roles: &[String]) -> Result<(), String> {
     Ok(())
 }
 
-/// 0 passes, because it has a message of its own.
+/// 0 is accepted here, because it has a message of its own.
 fn is_in_range(id: u64) -> bool {
     id == 0 || quorate::NodeId::checked(id).is_some()
 }

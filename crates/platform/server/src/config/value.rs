@@ -151,7 +151,7 @@ pub(super) type List = ListFormat<true>;
 /// A list of arbitrary text, such as LDAP names. A string with a comma is ambiguous, and is refused.
 pub(super) type TextList = ListFormat<false>;
 
-/// An array, or a string with a JSON array or with plain items (ADR 110).
+/// An array, or a string with a JSON array or with plain items (ADR 23).
 pub(super) struct ListFormat<const SPLITS_AT_COMMAS: bool>;
 
 impl<const SPLITS_AT_COMMAS: bool> ListFormat<SPLITS_AT_COMMAS> {

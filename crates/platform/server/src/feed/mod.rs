@@ -45,7 +45,7 @@ impl Feed {
         selection: Selection,
         from: Option<Start>,
     ) -> Result<Reader> {
-        // A position that this node has not reached yet must not be taken for an unknown one.
+        // A position that this node has not reached yet must not be mistaken for an unknown one.
         self.current_view().await?;
         Reader::open(Arc::clone(self), client, selection, from).await
     }

@@ -157,7 +157,7 @@ impl Reader {
     async fn read_page(&self) -> Result<Page> {
         let (selection, after) = (Arc::clone(&self.selection), self.position.log);
         let key = (Arc::clone(&selection), after, self.feed.signals.purges());
-        // The feed goes on after the position, so no page is without progress.
+        // The feed continues after the position, so no page is without progress.
         let read =
             async { self.feed.query(&self.client, move |view| selection.read(view, after)).await? };
         self.feed.pages.get_or_insert_async(&key, read).await

@@ -82,7 +82,7 @@ async fn repair_incidents(
     Ok(response::outcome(outcome.status_codes(), &outcome))
 }
 
-/// Run all tasks now that wait for a retry
+/// Immediately retry all tasks that are in backoff
 #[cfg_attr(feature = "schemas", utoipa::path(
     post, path = "/v1/machines/{machine}/tasks/retry-all", tag = "bulk jobs",
     params(MachinePath, Timeout, WriteHeaders), request_body = RetryAllTasks,

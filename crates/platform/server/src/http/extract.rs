@@ -185,8 +185,8 @@ pub(super) mod common {
 
     #[cfg_attr(feature = "schemas", derive(utoipa::IntoParams), into_params(parameter_in = Query))]
     pub(in crate::http) struct ReadParams {
-        /// `linearizable` (the default), or `stale` to read this node's state without asking the
-        /// leader.
+        /// `linearizable` (the default), or `stale` to read this node's state without contacting
+        /// the leader.
         consistency: Option<String>,
         /// How long to wait, such as `2s` or `500ms`.
         timeout: Option<String>,

@@ -228,7 +228,7 @@ async fn list_children(
 
 /// Abandon a child
 ///
-/// The child runs on, and its parent takes it as failed with the code `abandoned`.
+/// The child keeps running, and its parent treats it as failed with the code `abandoned`.
 #[cfg_attr(feature = "schemas", utoipa::path(
     post, path = "/v1/machines/{machine}/instances/{id}/abandon", tag = "instances",
     params(InstancePath, Timeout, WriteHeaders),
@@ -254,7 +254,7 @@ struct WaitParams {
     /// Also count the changes since this position in the feed, or since this RFC 3339 time. With
     /// the etag of a write, the wait begins with the state in which that write has left the instance.
     from: Option<String>,
-    /// Keep waiting although the instance or one of its descendants has an incident.
+    /// Keep waiting even if the instance or one of its descendants has an incident.
     #[serde(default, deserialize_with = "flag")]
     ignore_incidents: bool,
     /// Ignore the incidents that were raised before this log index, such as the `index` of a write.

@@ -72,8 +72,8 @@ async fn apply_definitions(
 
 /// Define a machine
 ///
-/// Applies a deployment that has one definition and no options, so that a file can be sent as it is.
-/// An invalid definition gets 422 with a list of `errors`.
+/// Applies a deployment that has one definition and no options, so that a file can be sent as it
+/// is. An invalid definition fails with 422 with a list of `errors`.
 #[cfg_attr(feature = "schemas", utoipa::path(
     put, path = "/v1/machines/{machine}", tag = "machines", params(MachinePath, Timeout, WriteHeaders),
     request_body(content((BTreeMap<String, Value> = "application/json"), (String = "application/toml"))),
@@ -123,7 +123,8 @@ async fn get_machine(
 #[derive(Deserialize)]
 #[cfg_attr(feature = "schemas", derive(utoipa::IntoParams), into_params(parameter_in = Query))]
 struct DeleteParams {
-    /// Delete it even if a version in use of another machine names it, or its messages are on their way.
+    /// Delete it even if another machine's version in use refers to it, or it has messages in
+    /// flight.
     force: Option<bool>,
 }
 
@@ -146,8 +147,8 @@ async fn delete_machine(
 
 /// Suspend a machine
 ///
-/// Until it is resumed, its timers, tasks, messages and children wait, and it rejects proposals. Use
-/// it to stop a machine that has run away. Reads still work.
+/// Until it is resumed, its timers, tasks, messages and children wait, and it rejects proposals.
+/// Use it to stop a runaway machine. Reads still work.
 ///
 /// Fails with `machine_not_found` if there is no such machine.
 #[cfg_attr(feature = "schemas", utoipa::path(

@@ -63,7 +63,7 @@ pub(super) fn outcome(status_codes: StatusCodes, body: &impl Serialize) -> Respo
     encode(status_codes.status, "application/json", body)
 }
 
-/// A streamed response, with headers that tell proxies to pass it on as it comes.
+/// A streamed response, with headers that tell proxies to forward it without buffering.
 pub(super) fn streamed(media_type: &'static str, body: Body) -> Response {
     let headers = [
         (header::CONTENT_TYPE, media_type),

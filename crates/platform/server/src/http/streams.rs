@@ -24,8 +24,8 @@ use crate::http::response::Interruptible;
 use crate::service::{RequestContext, Service, StreamPath, StreamStartParams, Subscription};
 
 const EVENT_STREAM: &str = "text/event-stream";
-/// The id of the event `end`. It tells a reader that has seen the end from one that has lost its
-/// connection after the last record.
+/// The id of the event `end`. It distinguishes a reader that has seen the end from one that has
+/// lost its connection after the last record.
 const END_ID: &str = "end";
 
 resource![append_to_stream, read_stream, follow_stream];
@@ -115,8 +115,8 @@ async fn follow_stream(
     let Subscription { interrupt, items } = match service.follow_stream(context, path, start).await
     {
         Ok(subscription) => subscription,
-        // An EventSource gives up for good on any error status (HTML Standard, section 9.2.3), so
-        // it would not outlast an election.
+        // An EventSource gives up permanently on any error status (HTML Standard, section 9.2.3),
+        // so it would not outlast an election.
         Err(error) if matches!(error.code().status_codes().status, 429 | 503 | 504) => {
             let event = problem_event(error).map_err(ApiError::internal)?;
             return Ok(response::streamed(EVENT_STREAM, Body::from(retry + &event)));

@@ -49,8 +49,9 @@ struct WaitParams {
 
 /// Lease tasks, and report the outcomes of earlier ones
 ///
-/// A poll with reports never waits. Any poll may return early without a task: poll again, with a new
-/// idempotency key. A retry with the same key gets the same tasks, as long as their leases hold.
+/// A poll with reports never waits. Any poll may return early without a task: poll again, with a
+/// new idempotency key. A retry with the same key returns the same tasks, as long as their leases
+/// are valid.
 #[cfg_attr(feature = "schemas", utoipa::path(
     post, path = "/v1/machines/{machine}/tasks/poll", tag = "tasks",
     params(MachinePath, WaitParams, Timeout, WriteHeaders), request_body = Poll,
@@ -277,11 +278,10 @@ async fn resume_tasks(
     service.pause_tasks(&context, &path.machine, false).await.map(Json)
 }
 
-/// Run tasks now that wait for a retry
+/// Immediately retry tasks that are in backoff
 ///
-/// This ends their delays, and lets suspects run together again. They keep their inputs and their
-/// counts of attempts. To run a failed
-/// task, retry its incident.
+/// This ends their backoff, and lets suspects run concurrently again. They keep their inputs and
+/// their counts of attempts. To run a failed task, retry its incident.
 ///
 /// Fails with `machine_not_found` or `task_not_found` if a name is unknown.
 #[cfg_attr(feature = "schemas", utoipa::path(

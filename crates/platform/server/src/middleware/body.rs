@@ -44,7 +44,7 @@ pub(super) async fn read(
         MAX_SMALL_BODY_BYTES
     };
     if body.size_hint().lower() > max_bytes as u64 {
-        // A client without credentials gets no more of the node's time.
+        // The node spends no more time on a client without credentials.
         if !route.is_public {
             discard_body(body.into_data_stream());
         }

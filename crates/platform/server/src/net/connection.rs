@@ -262,7 +262,7 @@ impl Exchange {
     }
 
     /// Reserves `bytes` more bytes for data that must be sent, even if the budget is used up. The
-    /// client then gets no further memory until it has read that data.
+    /// client then receives no further memory until it has read that data.
     pub(crate) fn overdraw(&mut self, bytes: usize) {
         let Reservation { connection, shared, .. } = &mut self.reservation;
         let mut state = connection.state();

@@ -186,6 +186,7 @@ mod tests {
         groups.iter().map(|(host, numbers)| (at(*host), group(numbers))).collect()
     }
 
+    /// Threat: a client locks others out with unfinished TLS handshakes.
     #[test]
     fn a_flood_from_one_address_does_not_evict_the_handshake_of_another() {
         let anonymous = busy(&[(1, 10..11), (2, 11..16)]);

@@ -10,10 +10,9 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 /// The unit among which resources are shared.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub(crate) enum ClientId {
-    /// Everybody who has not authenticated. They count as one client, however many addresses they
-    /// have.
+    /// All unauthenticated clients. They count as one client, however many addresses they have.
     Anonymous,
-    /// A source address, on a server without TLS or for a person who signs in.
+    /// A source address, on a server without TLS or for a user who signs in.
     Address(IpAddr),
     /// The holder of a token or a certificate.
     Principal(Arc<str>),
@@ -21,7 +20,7 @@ pub(crate) enum ClientId {
 
 /// A limited resource. A client gets more of it only if at least as much as the client already
 /// holds stays free. So one client gets about half, a second one half of the rest, and so on.
-/// Nothing is set aside for idle clients, and a newcomer finds capacity without any preemption.
+/// Nothing is reserved for idle clients, and a newcomer finds capacity without any preemption.
 #[derive(Debug)]
 pub(crate) struct Quota {
     capacity: usize,
@@ -89,7 +88,7 @@ impl Quota {
         Permit { quota: Arc::clone(self), client, amount: 0 }
     }
 
-    /// Takes `amount`, unless that exceeds the client's share.
+    /// Acquires `amount`, unless that exceeds the client's share.
     pub(crate) fn acquire(self: &Arc<Self>, client: ClientId, amount: usize) -> Option<Permit> {
         let mut permit = self.permit(client);
         permit.grow(amount, 0).then_some(permit)
@@ -109,7 +108,7 @@ impl Usage {
 }
 
 impl Permit {
-    /// Takes `amount` more, if the client's usage and `headroom` stay free afterwards.
+    /// Acquires `amount` more, if the client's usage and `headroom` stay free afterwards.
     #[must_use]
     pub(crate) fn grow(&mut self, amount: usize, headroom: usize) -> bool {
         if amount == 0 {
@@ -126,7 +125,7 @@ impl Permit {
         true
     }
 
-    /// Takes `amount` more, even beyond the client's share and the capacity.
+    /// Acquires `amount` more, even beyond the client's share and the capacity.
     pub(crate) fn overdraw(&mut self, amount: usize) {
         self.quota.usage().add(&self.client, amount);
         self.amount += amount;

@@ -1,4 +1,4 @@
-//! Starts, previews, lists and cancels bulk jobs (ADR 50).
+//! Starts, previews, lists and cancels bulk jobs (ADR 19).
 
 use std::time::{Duration, Instant};
 

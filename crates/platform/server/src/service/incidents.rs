@@ -1,4 +1,4 @@
-//! Incidents and waiting work (ADR 99).
+//! Incidents and waiting work (ADR 19).
 
 use quorate_api::access::Role;
 use quorate_api::incident::{
@@ -13,10 +13,10 @@ use super::{Page, Read, RequestContext, Service};
 use crate::error::Result;
 use crate::query;
 
-/// The most causes of one machine that get a finding of their own.
+/// The maximum number of causes of one machine that get a finding of their own.
 const MAX_REPORTED_CAUSES: usize = 5;
-/// The most searches for an example in one status of the cluster. Each can read thousands of
-/// incidents, and the status must be quick.
+/// The maximum number of searches for an example in one status of the cluster. Each can read
+/// thousands of incidents, and the status must be quick.
 const MAX_EXAMPLE_SEARCHES: usize = 10;
 
 impl Service {
@@ -89,7 +89,7 @@ impl Service {
 }
 
 /// Removes the details of the incidents whose machines the caller may not read. The incidents
-/// themselves stay, because they explain why an ancestor does not go on.
+/// themselves stay, because they explain why an ancestor does not proceed.
 pub(super) fn redact(context: &RequestContext, incidents: &mut [Incident]) {
     for incident in incidents.iter_mut().filter(|it| !context.has_role(Role::Reader, &it.machine)) {
         incident.instance.clear();

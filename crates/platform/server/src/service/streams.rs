@@ -1,7 +1,7 @@
 //! Appending to the streams of instances, and reading them.
 //!
 //! A reader pulls one page after another from the table. Between two pages it holds only a cursor,
-//! so a slow one delays nobody and keeps no data alive.
+//! so a slow one blocks nothing and keeps no data alive.
 
 use std::time::Duration;
 

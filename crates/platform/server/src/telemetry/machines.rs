@@ -29,7 +29,7 @@ pub(crate) struct MachineMetrics {
 }
 
 impl MachineMetrics {
-    /// Takes all values from `view`. This may read the disk. If that fails, the series of the
+    /// Reads all values from `view`. This may read the disk. If that fails, the series of the
     /// states are absent until it succeeds again, because old values would mislead.
     pub(crate) fn update(&self, view: &View) -> Result<(), QueryError> {
         let counters = view.counters();
@@ -111,13 +111,13 @@ impl Scrape {
         encode_counts(
             encoder,
             "quorate_waiting_work",
-            "Work that waits for a cause to pass, such as the storage quota, by machine; absent if there is none",
+            "Work that is blocked by a transient condition, such as the storage quota, by machine; absent if there is none",
             self.blocked.iter().map(|counts| (counts.machine.as_str(), counts.waiting)),
         )?;
         encode_counts(
             encoder,
             "quorate_queued_jobs",
-            "Messages and steps of invocations that wait for their turn, by machine; absent if there are none",
+            "Messages and steps of invocations that are queued, by machine; absent if there are none",
             self.jobs.iter().map(|(machine, len)| (machine.as_str(), *len)),
         )
     }

@@ -57,6 +57,7 @@ impl Operation {
     }
 }
 
+/// Threat: a client does more than its roles allow.
 #[tokio::test]
 async fn each_operation_admits_exactly_the_roles_that_it_declares() {
     let cluster = Cluster::with_principals(&GRANTS).await;
@@ -134,6 +135,8 @@ async fn each_step_and_each_forced_change_is_authorized_separately() {
 }
 
 /// Regression test: a role for `acme` also read `acmecorp_orders`.
+///
+/// Threat: a client uses its role for one machine to read another.
 #[tokio::test]
 async fn a_role_for_one_machine_reveals_no_machine_with_a_longer_name() {
     let cluster = Cluster::with_principals(&["reader:acme", "reader:acme*", "operator"]).await;
@@ -265,6 +268,7 @@ async fn request_ids_and_actors_belong_to_the_principal() {
     );
 }
 
+/// Threat: a client blocks other clients' requests with expensive reads.
 #[tokio::test]
 async fn only_scans_wait_for_scans_and_only_when_all_permits_are_taken() {
     let cluster = Cluster::with_principals(&["operator"]).await;

@@ -6,6 +6,7 @@ use crate::tests::support::Cluster;
 
 const TOML: (&str, &str) = ("content-type", "application/toml");
 
+/// Threat: a `definer` escalates its privileges through a definition.
 #[tokio::test]
 async fn a_definition_reaches_only_what_its_author_may() {
     let cluster = Cluster::with_principals(&["definer:door", "definer"]).await;

@@ -184,7 +184,7 @@ async fn with_jobs() -> Cluster {
         cluster.post("/v1/machines/job/instances", &format!(r#"{{"id":"{id}"}}"#)).await;
     }
     cluster.define("mail", MAIL).await;
-    // The second round gets cached replies.
+    // The second round receives cached replies.
     for _ in 0..2 {
         let start = post("/v1/machines/job/instances/a/proposals", r#"{"event":"start"}"#);
         assert_eq!(cluster.check(start.clone().header("idempotency-key", "t")).await.0, 200);

@@ -1,4 +1,4 @@
-//! Servers get past a panic with nothing but the advice in their logs (ADR 92). An observer
+//! Servers get past a panic with nothing but the advice in their logs (ADR 11). An observer
 //! plants the panic, so that these tests need no second build.
 
 use std::sync::Arc;
@@ -64,7 +64,7 @@ async fn follow_advice(cluster: &mut Cluster) -> Vec<String> {
     skip
 }
 
-/// Restarts all nodes, and checks that they take writes and have the same state.
+/// Restarts all nodes, and checks that they accept writes and have the same state.
 async fn restart(cluster: &mut Cluster, skip: &[String]) {
     for config in &mut cluster.configs {
         config.node.skip = skip.to_vec();

@@ -77,8 +77,8 @@ async fn only_a_proposal_signed_by_the_caller_is_accepted_and_retries_get_the_fi
     assert!(status == 400 && body.contains("not signed"), "{body}");
 
     // An expired signed proposal is rejected. The expiry is checked in the state machine, and a
-    // retry of an applied proposal never reaches the state machine. So such a retry gets its stored
-    // reply even after the expiry.
+    // retry of an applied proposal never reaches the state machine. So such a retry receives its
+    // stored reply even after the expiry.
     let expired = with(&|text| (text.until_ms, text.key) = (1, "old".to_owned()), 1);
     let (status, body) = propose("p0", "a", &expired, &[]).await;
     assert!(status == 403 && body.contains("expired"), "{body}");

@@ -54,6 +54,7 @@ async fn a_data_directory_that_cannot_be_created_is_refused() {
     assert!(text.contains(&file.display().to_string()), "{text}");
 }
 
+/// Threat (etcd audit, finding 16): insecure defaults expose a node without certificates.
 #[tokio::test]
 async fn invalid_settings_are_refused_before_anything_is_bound() {
     let own = |change: fn(&mut ServerConfig)| {

@@ -122,6 +122,7 @@ impl Queue {
     }
 }
 
+/// Regression test: a waiting poll wrote log entries in an endless loop.
 #[tokio::test]
 async fn waiting_writes_nothing_and_tasks_wake_only_the_first_polls_that_they_fill() {
     let queue = Queue::start().await;
@@ -264,7 +265,7 @@ async fn workers_for_single_keys_take_turns_under_a_shared_limit() {
 async fn the_key_whose_turn_it_is_goes_before_a_poll_that_has_arrived_earlier() {
     let queue = Queue::start().await;
     queue.update(json!({ "overrides": { "concurrency": { "max": 1 } } })).await;
-    // Nobody polls for the key `c`, which must not hold up the others.
+    // No worker polls for the key `c`, which must not block the others.
     queue.create(&["c1", "a1", "a2", "b1"]).await;
     let lease = tasks(queue.spawn(queue.context(), poll(1, Some("a")))).await[0].lease;
     let a = queue.waiter(poll(1, Some("a"))).await;
@@ -339,6 +340,7 @@ async fn a_poll_gets_no_task_that_arrives_after_its_revocation() {
     assert_eq!(ended(waiter).await.unwrap_err().code(), ProblemCode::Unauthenticated);
 }
 
+/// Threat: a client reads tasks or instances that its roles do not cover.
 #[tokio::test]
 async fn tasks_and_workers_are_hidden_from_callers_that_may_not_read_their_machine() {
     let queue = Queue::start().await;
@@ -360,6 +362,7 @@ async fn tasks_and_workers_are_hidden_from_callers_that_may_not_read_their_machi
     assert_eq!(get("Bearer p1", "/v1/machines/job/instances/a1").await.0, 403);
 }
 
+/// Threat: a worker of one machine reads or completes another machine's tasks.
 #[tokio::test]
 async fn a_lease_is_worthless_in_another_machine() {
     let queue = Queue::start().await;

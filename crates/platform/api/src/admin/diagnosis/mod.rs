@@ -37,15 +37,15 @@ pub enum FindingCode {
     Stalled,
     /// So many disks are almost full that the cluster refuses new instances.
     WatermarkReached,
-    /// A node needs a snapshot, and has no room for it.
+    /// A node needs a snapshot, and has no disk space for it.
     NoSpaceForSnapshot,
-    /// The wall clocks have leapt ahead, and log time has not followed them.
+    /// The wall clocks have jumped ahead, and log time has not followed them.
     LogTimeBehind,
     /// Log time is ahead of the wall clocks.
     LogTimeAhead,
-    /// The only voter still applies the log with which it has started, as after a restore.
+    /// The only voter is still replaying its log after startup, as after a restore.
     Replaying,
-    /// The cluster was restored, and nobody has resumed it yet.
+    /// The cluster was restored, and has not been resumed yet.
     ClusterPaused,
     /// A machine is suspended, by an operator or because its background work has panicked.
     MachineSuspended,
@@ -53,7 +53,8 @@ pub enum FindingCode {
     StorageQuota,
     /// The disk of a node is almost full, or will be within a day.
     DiskSpaceLow,
-    /// The continuous backup fails, has a gap that no base has healed yet, or is not set on all voters.
+    /// The continuous backup fails, has a gap that no new base backup covers yet, or is not set on
+    /// all voters.
     BackupFailing,
     /// Two nodes reach each other, but one rejects the other's identity or certificate.
     Rejected,
@@ -89,7 +90,7 @@ pub enum FindingCode {
     TasksUnpolled,
     /// Work has waited for a minute or more, for example for the storage quota.
     WorkWaiting,
-    /// A node has newer rules of time zones than those that the cluster uses.
+    /// A node has newer time zone rules than the cluster uses.
     TimeZonesOutdated,
     /// The cluster has two voters, so it survives the loss of neither.
     TwoVoters,
@@ -205,7 +206,7 @@ pub fn findings(statuses: &[ClusterStatus]) -> Vec<Finding> {
     findings.extend(different_names(&views));
     findings.extend(two_voters(best));
     if too_few_with_data(best).is_some() {
-        // Without a quorum nobody catches up, so the advice to wait would be wrong.
+        // Skip the advice to wait, because no node can catch up without a quorum.
         findings.retain(|finding| {
             !matches!(finding.code, FindingCode::Rejoining | FindingCode::Lagging)
         });
@@ -374,7 +375,8 @@ fn broken_link(from: NodeId, failed: &MemberFailure, both_ways: bool) -> Finding
     )
 }
 
-/// Names the node with the newest rules, because an update takes them from the node that it asks.
+/// Names the node with the newest rules, because an update copies them from the node that receives
+/// the request.
 fn outdated_time_zones(views: &[&ClusterStatus]) -> Option<Finding> {
     let known = views.iter().filter_map(|status| Some((status.node?, status.time_zones.as_ref()?)));
     let (node, rules) =
@@ -438,7 +440,7 @@ fn cluster_paused() -> Finding {
     )
 }
 
-/// One status speaks for all nodes, because those with and without TLS cannot connect to each other.
+/// Checks only one status, because nodes with and without TLS cannot connect to each other.
 fn tokens_ignored(status: &ClusterStatus) -> Option<Finding> {
     status.tokens_ignored.then(|| {
         finding(
@@ -736,7 +738,7 @@ fn log_time(offset_ms: i64) -> Option<Finding> {
             FindingCode::LogTimeBehind,
             None,
             format!(
-                "the clocks have leapt ahead, and log time has kept its pace: it is {offset} behind them"
+                "the clocks have jumped ahead, and log time has not followed: it is {offset} behind them"
             ),
             "if the clocks are wrong, correct them, and until then restart at most one node at a time. If they are right, as after a pause of all virtual machines, run `quorate cluster confirm-time TIME` with the current time; all timers up to it then fire",
         )

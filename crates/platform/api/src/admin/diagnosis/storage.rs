@@ -10,7 +10,7 @@ use crate::storage::{BackupStatus, NodeStorage, StorageUsage};
 /// A disk is reported if it will be full within this many seconds, as in `deploy/alerts.yml`.
 const FULL_SOON_S: u64 = 24 * 60 * 60;
 
-const MAKE_ROOM: &str = "enlarge the disks, or delete instances (`quorate bulk delete`) and shorten the feed, which keeps their events (`quorate storage set --feed-max-size`). `quorate storage compact` frees the space at once";
+const MAKE_ROOM: &str = "enlarge the disks, or delete instances (`quorate bulk delete`) and shorten the feed, which keeps their events (`quorate storage set --feed-max-size`). `quorate storage compact` frees the space immediately";
 
 pub(super) fn of_cluster(status: &ClusterStatus) -> impl Iterator<Item = Finding> {
     let usage = status.storage.as_ref();
@@ -97,7 +97,7 @@ fn backup(status: &BackupStatus) -> Option<Finding> {
         None if status.has_gap => (
             "the backup has a gap, because the nodes have skipped an entry, or could not keep their log until it was uploaded"
                 .to_owned(),
-            "wait for the new base that is being uploaded; `quorate backup list` shows what can be restored",
+            "wait for the new base backup that is being uploaded; `quorate backup list` shows what can be restored",
         ),
         None if !status.nodes_without_url.is_empty() => (
             format!(

@@ -45,7 +45,7 @@ fn of_cause(machine: &str, CauseExample { cause, instance }: &CauseExample) -> F
         WorkKind::Transition => "an event that leaves the state also ends the incident",
         WorkKind::Task | WorkKind::Child => "`resolve` instead of `retry` supplies an output",
         WorkKind::Timer | WorkKind::Message | WorkKind::DeferredEvent => {
-            "`discard` instead of `retry` gives the work up"
+            "`discard` instead of `retry` abandons the work"
         }
     };
     let action = format!(

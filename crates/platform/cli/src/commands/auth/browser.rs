@@ -1,4 +1,5 @@
-//! Signs a person in with their browser, which returns to a port on this host (RFC 8252, section 7.3).
+//! Signs a user in with their browser, which returns to a port on this host (RFC 8252, section
+//! 7.3).
 
 use axum::Router;
 use axum::extract::{Query, State};
@@ -25,7 +26,7 @@ struct Callback {
     error_description: Option<String>,
 }
 
-/// Gets an authorization code from the provider, and has a node exchange it for tokens.
+/// Obtains an authorization code from the provider, and has a node exchange it for tokens.
 pub(super) async fn sign_in(
     client: &Client,
     provider: &OidcClient,

@@ -1,5 +1,5 @@
 //! `quorate key`: manages signing keys, and verifies signatures for `history --verify`. Keys are
-//! generated locally; the cluster only gets the public half.
+//! generated locally; the cluster only receives the public half.
 
 use std::cell::Cell;
 use std::fs::OpenOptions;

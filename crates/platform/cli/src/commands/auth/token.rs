@@ -1,4 +1,4 @@
-//! `quorate token`: manages principals. Tokens are generated locally and the cluster only gets
+//! `quorate token`: manages principals. Tokens are generated locally and the cluster only receives
 //! their hash, so no node, log or backup ever contains one.
 
 use std::time::{Duration, SystemTime};

@@ -89,7 +89,7 @@ pub(super) async fn restore(
             "set a new backup.url on every node of the new cluster; it refuses to write to this one",
         );
         note(&format!(
-            "{url} still holds the old data, which only the old cluster expires or purges. Once that is gone for good and the new one has a backup, delete the location with {}",
+            "{url} still holds the old data, which only the old cluster expires or purges. Once that is permanently gone and the new one has a backup, delete the location with {}",
             deletion_advice(url)
         ));
     }

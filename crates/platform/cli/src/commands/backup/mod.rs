@@ -30,12 +30,12 @@ pub(crate) enum BackupCommand {
         #[arg(long)]
         overwrite: bool,
     },
-    /// Start a continuous backup anew, after its archive was lost or emptied
+    /// Reinitialize a continuous backup after its archive was lost or emptied
     Init {
         /// The backup.url of the running cluster, e.g. s3://backups/orders
         url: String,
     },
-    /// Show which moments a backup can restore
+    /// Show the points in time that a backup can restore
     List {
         /// A backup file, or the backup.url of a continuous backup
         #[arg(value_name = "FILE|URL")]
@@ -52,7 +52,7 @@ pub(crate) enum BackupCommand {
         /// A backup file, or the backup.url of a continuous backup
         #[arg(value_name = "FILE|URL")]
         source: String,
-        /// For a continuous backup: the last moment or log index to restore, e.g.
+        /// For a continuous backup: the point in time or log index to restore, e.g.
         /// 2026-01-31T08:00:00Z or 41873. UTC unless it has an offset [default: the newest]
         #[arg(long, value_name = "TIME|INDEX", value_parser = archive::parse_point)]
         to: Option<RestorePoint>,

@@ -1,4 +1,4 @@
-//! Shows how far a download, a verification or a restore has got.
+//! Shows the progress of a download, a verification or a restore.
 
 use std::io::IsTerminal;
 use std::time::{Duration, Instant};

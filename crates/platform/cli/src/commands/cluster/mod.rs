@@ -20,7 +20,8 @@ pub(crate) enum ClusterCommand {
     Init,
     /// Show the status of every node, once or as a live view
     Status(watch::WatchArgs),
-    /// Let a restored cluster accept proposals and do its work: timers, tasks and messages
+    /// Resume a restored cluster, so that it accepts proposals and processes timers, tasks and
+    /// messages
     Resume,
     /// Add a node; it becomes a voter once it has started and caught up
     Add {
@@ -57,7 +58,7 @@ pub(crate) enum ClusterCommand {
         /// The new leader [default: the voter that is ready first]
         node: Option<NodeId>,
     },
-    /// Confirm the time after the clocks have leapt ahead; all timers up to it then fire
+    /// Confirm the time after the clocks have jumped ahead; all timers up to it then fire
     ConfirmTime {
         /// The current time from a source that you trust, e.g. 2026-01-31T08:00:00Z; UTC unless it
         /// has an offset

@@ -36,7 +36,7 @@ pub(super) fn describe_reason(waiting: &WaitingWork) -> String {
     let reason = format!("{}: {}", waiting.reason.as_str(), escape(&waiting.message));
     match waiting.held {
         0 => reason,
-        held => format!("{reason}; it holds up {}", pluralize(held, "message", "messages")),
+        held => format!("{reason}; it blocks {}", pluralize(held, "message", "messages")),
     }
 }
 

@@ -25,7 +25,7 @@ pub(crate) struct ListArgs {
     target: Option<String>,
     #[command(flatten)]
     filter: FilterArgs,
-    /// Show the work that waits instead, for example for the storage quota
+    /// Show blocked work instead, such as work that waits for the storage quota
     #[arg(long, conflicts_with = "code")]
     waiting: bool,
     /// Maximum number of rows [default: 20 in a table, otherwise all]

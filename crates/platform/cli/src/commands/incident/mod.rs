@@ -17,11 +17,11 @@ use crate::error::CliError;
 pub(crate) enum IncidentCommand {
     /// Count incidents by their cause, and list those of a machine
     List(list::ListArgs),
-    /// Try the work again; a task gets a fresh set of attempts
+    /// Retry the failed work; a task receives a fresh set of attempts
     Retry(repair::RetryArgs),
     /// Complete tasks or children with a given output, without running them again
     Resolve(repair::ResolveArgs),
-    /// Give the work up, unless an instance would then wait for ever
+    /// Discard the failed work, unless an instance would then wait forever
     Discard(repair::RepairArgs),
 }
 

@@ -38,7 +38,7 @@ pub(crate) struct RepairArgs {
 pub(crate) struct RetryArgs {
     #[command(flatten)]
     repair: RepairArgs,
-    /// Repeat work that has been done: run a handler again whose output does not fit, or replace a
+    /// Repeat work that has been done: run a handler again whose output is invalid, or replace a
     /// deleted child
     #[arg(long)]
     rerun: bool,

@@ -36,7 +36,7 @@ pub(crate) enum BulkCommand {
         /// Why --force is needed; recorded in each history
         #[arg(long, value_name = "TEXT", requires = "force")]
         reason: Option<String>,
-        /// Force the state even if effects in an undo log might then be neither committed nor undone
+        /// Force the state even if this skips the compensation in an undo log
         #[arg(long, requires = "force")]
         skip_undo: bool,
     },
@@ -50,7 +50,8 @@ pub(crate) enum BulkCommand {
         /// Why --force is needed; written to the node's log
         #[arg(long, value_name = "TEXT", requires = "force")]
         reason: Option<String>,
-        /// Also delete instances whose undo logs have entries, and never undo those (operators only)
+        /// Also delete instances whose undo logs have entries, without compensating them (operators
+        /// only)
         #[arg(long)]
         skip_undo: bool,
         /// Also erase their events from the feed, and their data from the disks at the next

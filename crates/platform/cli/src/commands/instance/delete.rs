@@ -19,13 +19,14 @@ pub(crate) struct DeleteArgs {
     #[arg(value_name = "MACHINE[/ID]")]
     target: String,
     /// Delete an instance even if it is not in a final state or has spawned work (operators only;
-    /// needs --reason), or a machine even if others name it
+    /// needs --reason), or a machine even if others refer to it
     #[arg(long)]
     force: bool,
     /// Why --force is needed; written to the node's log
     #[arg(long, value_name = "TEXT", requires = "force")]
     reason: Option<String>,
-    /// Delete an instance even if its undo log has entries, and never undo those (operators only)
+    /// Delete an instance even if its undo log has entries, without compensating them (operators
+    /// only)
     #[arg(long)]
     skip_undo: bool,
     /// Also erase its events from the feed, and its data from the disks at the next compaction.

@@ -31,7 +31,7 @@ pub(crate) struct ListArgs {
     /// index that is used]
     #[arg(long, value_name = "ORDER")]
     order_by: Option<String>,
-    /// Say which index was used, and how many instances were read
+    /// Show which index was used, and how many instances were read
     #[arg(long)]
     explain: bool,
     /// Include the context of each instance

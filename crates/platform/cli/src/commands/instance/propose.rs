@@ -48,7 +48,7 @@ pub(crate) struct ProposeArgs {
     /// Why --force is needed; recorded in the history
     #[arg(long, value_name = "TEXT", requires = "force")]
     reason: Option<String>,
-    /// Force the state even if effects in the undo log might then be neither committed nor undone
+    /// Force the state even if this skips the compensation in the undo log
     #[arg(long, requires = "force")]
     skip_undo: bool,
     /// Event data as a JSON object; recorded in the history

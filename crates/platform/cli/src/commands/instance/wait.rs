@@ -47,7 +47,7 @@ struct Goal {
     /// The states to wait for, separated by commas [default: any final state without an error]
     #[arg(long = "state", value_name = "STATE,...", value_delimiter = ',')]
     states: Vec<String>,
-    /// Give up after this long, e.g. 5m [default: no limit]
+    /// Time out after this long, e.g. 5m [default: no limit]
     #[arg(long, value_name = "DURATION", value_parser = duration)]
     max_wait: Option<Duration>,
     /// Keep waiting if the instance or one of its descendants has an incident
@@ -85,7 +85,7 @@ impl Goal {
         if self.ignore_incidents {
             command += " --ignore-incidents";
         }
-        format!("to go on without missing a change, run `{command}`")
+        format!("to continue without missing a change, run `{command}`")
     }
 }
 
@@ -129,7 +129,7 @@ pub(super) async fn after_write(
     conclude(&name, &outcome, |position| {
         // `quorate wait` could mistake the result of an earlier event for that of this one.
         if matches!(accepted, Accepted::Deferred(_)) {
-            "to go on, repeat the command with the same --key".to_owned()
+            "to continue, repeat the command with the same --key".to_owned()
         } else {
             args.goal.resume_hint(&name, position)
         }

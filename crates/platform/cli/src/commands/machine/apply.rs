@@ -25,10 +25,10 @@ pub(crate) struct ApplyArgs {
     /// With --dry-run, also exit with 3 if there are warnings
     #[arg(long, requires = "dry_run")]
     strict: bool,
-    /// Apply the files even if they break versions in use; what does not fit becomes an incident
+    /// Apply the files even if they break versions in use; incompatible work becomes an incident
     #[arg(long)]
     force: bool,
-    /// Go back: add each superseded definition again, as the next version of its machine
+    /// Roll back: add each superseded definition again, as the next version of its machine
     #[arg(long)]
     rollback: bool,
 }
@@ -87,9 +87,11 @@ fn refusal(breaks: &[DeploymentFinding], verb: &str) -> CliError {
         let is_last = breaks.get(index + 1).is_none_or(|next| next.hint != finding.hint);
         stderr::error(&finding.message, is_last.then_some(&finding.hint));
     }
-    let message = format!("the definitions do not fit the versions in use; nothing {verb} applied");
+    let message = format!(
+        "the definitions are incompatible with the versions in use; nothing {verb} applied"
+    );
     CliError::new(Exit::Rejected, message)
-        .hint("--force applies them anyway, and what then does not fit becomes an incident")
+        .hint("--force applies them anyway, and incompatible work then becomes an incident")
 }
 
 fn print(output: &mut Output, deployment: &Deployment) -> Result<(), CliError> {

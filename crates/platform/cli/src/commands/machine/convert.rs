@@ -35,7 +35,7 @@ pub(crate) struct ConvertArgs {
     /// What to write to stdout [default: xstate for a .toml file, otherwise toml]
     #[arg(long, value_enum, value_name = "FORMAT")]
     to: Option<Target>,
-    /// The version of XState that the config was written for [default: told from its keys]
+    /// The version of XState that the config was written for [default: inferred from its keys]
     #[arg(long, value_enum, value_name = "VERSION")]
     xstate_version: Option<XstateVersion>,
 }

@@ -30,7 +30,7 @@ pub(crate) struct MigrateArgs {
     /// Migrate even if work may be repeated, skipped or become an incident, or a timer would fire
     #[arg(long)]
     force: bool,
-    /// Let values of the context be dropped or reset if the new version lacks their fields
+    /// Allow context values to be dropped or reset if the new version lacks their fields
     #[arg(long)]
     allow_data_loss: bool,
     /// Leave refused instances on their version, and migrate the others

@@ -1,4 +1,5 @@
-//! `quorate statistics`: shows which way the instances of a machine go, and how long they take.
+//! `quorate statistics`: shows which transitions the instances of a machine make, and how long they
+//! take.
 
 use std::cmp::Reverse;
 

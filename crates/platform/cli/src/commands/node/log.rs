@@ -191,4 +191,4 @@ fn data_directory(dir: &Path) -> Result<PathBuf, CliError> {
 /// The file with the identity of a node.
 const IDENTITY: &str = "NODE";
 /// The hint for a node that does not start.
-const REPLACE_HINT: &str = "move this directory aside and start the node with an empty one; it will catch up from the other members";
+const REPLACE_HINT: &str = "move this directory elsewhere and start the node with an empty one; it will catch up from the other members";

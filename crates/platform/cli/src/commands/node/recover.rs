@@ -21,7 +21,7 @@ use crate::output::Output;
 use crate::output::stderr::{note, warn};
 
 const STEPS: &str = "\
-Nodes that are merely down need no recovery. If a quorum is lost for good:
+Nodes that are merely down need no recovery. If a quorum is permanently lost:
   1. Make sure that the lost nodes cannot come back, or clients could write to two clusters.
   2. Stop the surviving nodes, and copy or mount all their data directories on one host.
   3. Run `quorate recover DIR...`. It says which writes may be lost, and prints the next command.

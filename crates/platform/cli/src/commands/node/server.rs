@@ -47,7 +47,7 @@ pub(crate) struct ServerArgs {
     /// Allow listening on non-loopback addresses without TLS
     #[arg(long)]
     insecure: bool,
-    /// Get past a panic that stops all nodes; copy the value from the last lines of the log
+    /// Skip the work whose panic stops all nodes; copy the value from the last lines of the log
     #[arg(long, value_name = "ENTRIES")]
     skip: Option<String>,
     /// Log level: error, warn, info or debug
@@ -57,7 +57,7 @@ pub(crate) struct ServerArgs {
     #[arg(long, value_name = "FORMAT")]
     log_format: Option<String>,
     /// Let `quorate dev` control this node through stdin: a byte shuts it down gracefully, and
-    /// closing stdin ends it at once
+    /// closing stdin ends it immediately
     #[arg(long, hide = true)]
     attached: bool,
     /// The start of the clock of `quorate dev --test-clock`, as Unix time in milliseconds
@@ -143,7 +143,7 @@ fn note_in_background(line: String) {
 }
 
 /// With `--attached`, the parent process controls the node through stdin. A byte starts a graceful
-/// shutdown. The end of stdin means that the parent has ended, so this process exits at once.
+/// shutdown. The end of stdin means that the parent has ended, so this process exits immediately.
 fn read_stdin(stop: oneshot::Sender<()>) {
     let mut stdin = std::io::stdin().lock();
     if matches!(stdin.read(&mut [0]), Ok(1)) {

@@ -165,7 +165,7 @@ async fn wait_for_all(
                 warn(&format!("the nodes keep their logs until the backup works again: {error}"));
             }
             let nodes = pending.join(", ");
-            note(&format!("waiting for node {nodes}; the work goes on if you stop this command"));
+            note(&format!("waiting for node {nodes}; the work continues if you stop this command"));
         }
         tokio::time::sleep(POLL_INTERVAL).await;
     }

@@ -39,7 +39,7 @@ pub(crate) enum StorageCommand {
         #[arg(value_name = "DIR")]
         data_dir: Option<PathBuf>,
     },
-    /// Remove deleted and purged data from the files of every node, and wait for that
+    /// Remove deleted and purged data from the files of every node, and wait until that is done
     Compact,
 }
 

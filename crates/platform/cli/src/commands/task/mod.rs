@@ -38,7 +38,7 @@ pub(crate) enum TaskCommand {
     List(show::ListArgs),
     /// Show an open task with its input, attempts and last error
     Get(show::GetArgs),
-    /// Run tasks now that wait for a retry
+    /// Immediately retry tasks that are in backoff
     Retry(retry::RetryArgs),
     /// Stop starting tasks; those that are running can finish
     Pause(queue::PauseArgs),

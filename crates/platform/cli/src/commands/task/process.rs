@@ -84,7 +84,7 @@ impl Process {
                 }
             }
         };
-        // All pipes are served at once, because a program blocks as soon as one is full.
+        // All pipes are served concurrently, because a program blocks as soon as one is full.
         let (exited, closed_stdout) = tokio::join!(run, read);
         Ok(Finished { status: exited?.status, closed_stdout, stderr })
     }
@@ -104,7 +104,8 @@ impl Process {
             self.signal(Signal::KILL);
         }
         let status = self.child.wait().await?;
-        // A shell dies of SIGTERM at once, but the program that it ran may still be cleaning up.
+        // A shell dies of SIGTERM immediately, but the program that it ran may still be cleaning
+        // up.
         let grace = kill_after.saturating_sub(signalled.elapsed()).max(PIPE_TIMEOUT);
         Ok(Exited { status, grace })
     }
@@ -162,7 +163,7 @@ async fn forward_stderr(mut pipe: ChildStderr, end: &mut Vec<u8>) {
     while let Ok(len @ 1..) = pipe.read(&mut chunk).await {
         end.extend_from_slice(&chunk[..len]);
         end.drain(..end.len().saturating_sub(MAX_STDERR_BYTES));
-        // The task must not fail because nobody reads the worker's log any more.
+        // The task must not fail because the worker's log has no reader any more.
         let _ = ours.write_all(&chunk[..len]).await;
         let _ = ours.flush().await;
     }

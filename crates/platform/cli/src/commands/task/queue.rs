@@ -28,19 +28,19 @@ pub(crate) struct LimitArgs {
     /// The task
     #[arg(value_name = "MACHINE/TASK")]
     target: TaskTarget,
-    /// How many tasks may run at once, over all workers
+    /// Maximum number of concurrent tasks, across all workers
     #[arg(long, value_name = "N", group = "limits")]
     concurrency: Option<u32>,
-    /// How many tasks of one key may run at once
+    /// Maximum number of concurrent tasks per key
     #[arg(long, value_name = "N", group = "limits")]
     concurrency_per_key: Option<u32>,
-    /// How many attempts may start in any interval of --per
+    /// Rate limit: the maximum number of attempts that start in any interval of --per
     #[arg(long, value_name = "N", groups = ["limits", "rates"])]
     rate: Option<u32>,
-    /// How many attempts of one key may start in any interval of --per
+    /// Rate limit for each key, like --rate
     #[arg(long, value_name = "N", groups = ["limits", "rates"])]
     rate_per_key: Option<u32>,
-    /// The interval of the rates
+    /// The sliding window of the rate limits
     #[arg(long, value_name = "DURATION", default_value = "1s", value_parser = duration)]
     #[arg(requires = "rates")]
     per: Duration,
@@ -56,7 +56,7 @@ pub(super) async fn list(context: &mut Context, machine: Option<&str>) -> Result
     for TaskQueue { machine, task, .. } in list.queues.iter().filter(|queue| queue.has_suspects) {
         note(&format!(
             "tasks of {machine}/{task} have lost their leases, so each worker runs them one at a time; \
-             if they are not to blame, run `quorate task retry {machine}/{task} --all`"
+             if they did not crash their workers, run `quorate task retry {machine}/{task} --all`"
         ));
     }
     Ok(Exit::Ok)
@@ -153,7 +153,7 @@ fn print_queues(output: &mut Output, list: &TaskQueueList) -> Result<(), CliErro
             status.to_owned(),
             number(queue.counts.scheduled),
             number(queue.counts.ready),
-            // A task that is being cancelled still occupies its worker and its place in the limits.
+            // A task that is being cancelled still occupies its worker and its slot in the limits.
             number(queue.counts.running + queue.counts.cancelling),
             number(queue.counts.failed),
             number(queue.workers),
@@ -171,15 +171,15 @@ fn print_queues(output: &mut Output, list: &TaskQueueList) -> Result<(), CliErro
     }
 }
 
-/// The limits in effect, as in `10 at once, 50 per 1s (overridden)`.
+/// The limits in effect, as in `10 concurrent, 50 per 1s (overridden)`.
 fn describe_limits(queue: &TaskQueue) -> String {
     let mut parts = Vec::new();
     if queue.ordered {
         parts.push("ordered".to_owned());
     }
     if let Some(concurrency) = queue.limits.concurrency {
-        parts.extend(concurrency.max.map(|max| format!("{max} at once")));
-        parts.extend(concurrency.per_key.map(|max| format!("{max} at once for each key")));
+        parts.extend(concurrency.max.map(|max| format!("{max} concurrent")));
+        parts.extend(concurrency.per_key.map(|max| format!("{max} concurrent for each key")));
     }
     if let Some(rate) = queue.limits.rate {
         let per = humantime::format_duration(Duration::from_millis(rate.per_ms));

@@ -17,7 +17,7 @@ pub(crate) struct RetryArgs {
     /// Up to 1,000 task ids, as `quorate task list` shows them
     #[arg(value_name = "ID", required_unless_present = "all", conflicts_with_all = ["dry_run", "detach", "actor"])]
     ids: Vec<TaskId>,
-    /// Select all tasks that wait for a delay, or as suspects after a lost lease
+    /// Select all tasks that are in backoff, or that wait as suspects after a lost lease
     #[arg(long, conflicts_with = "ids")]
     all: bool,
     #[command(flatten)]

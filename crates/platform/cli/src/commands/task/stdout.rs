@@ -13,8 +13,8 @@ use super::process::Finished;
 use crate::commands::stream::parse_item;
 use crate::output::stderr::warn;
 
-/// The most bytes of an output, and of a line. It is well above the size of a context, to allow for
-/// indentation.
+/// The maximum number of bytes of an output, and of a line. It is well above the size of a context,
+/// to allow for indentation.
 pub(super) const MAX_STDOUT_BYTES: usize = 1024 * 1024;
 /// No line of a JSON document starts like this.
 const APPEND: &[u8] = b"::append";
@@ -45,7 +45,7 @@ impl<'a> Stdout<'a> {
         Stdout { task, line: Vec::new(), output: Vec::new(), pending, has_appended: false }
     }
 
-    /// Takes the next bytes that the program has printed.
+    /// Processes the next bytes that the program has printed.
     pub(super) async fn write(&mut self, chunk: &[u8]) {
         for part in chunk.split_inclusive(|byte| *byte == b'\n') {
             extend_within_limit(&mut self.line, part);

@@ -55,7 +55,7 @@ pub(crate) struct RunArgs {
     /// Only run tasks with this key
     #[arg(long)]
     key: Option<String>,
-    /// The start of the worker's id [default: the host name]
+    /// The prefix of the worker's id [default: the host name]
     #[arg(long)]
     name: Option<String>,
     /// Stop after this many attempts

@@ -19,7 +19,7 @@ use self::traffic::{TICK_MS, Traffic};
 use crate::error::CliError;
 use crate::output::stderr::note;
 
-/// How often the instances are read again, to notice what timers and people have changed.
+/// How often the instances are read again, to notice what timers and users have changed.
 const TICKS_PER_REFRESH: u32 = 15_000 / TICK_MS;
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 
@@ -27,7 +27,7 @@ const RETRY_DELAY: Duration = Duration::from_secs(1);
 pub(super) async fn run(config: ClientConfig) -> Result<(), CliError> {
     let client = Client::new(config)?;
     // The workers run beside the traffic, so that they keep their tasks when it is interrupted.
-    // They wait for the past to be complete, or they would take the tasks that it passes through.
+    // They wait for the past to be complete, or they would lease the tasks that it passes through.
     let prepared = Notify::new();
     let work = async {
         prepared.notified().await;

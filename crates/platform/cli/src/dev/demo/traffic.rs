@@ -11,7 +11,7 @@ use crate::context::propose_each;
 
 /// The time step of the live traffic.
 pub(super) const TICK_MS: u32 = 250;
-/// The most instances of one state that take part in the traffic at a time.
+/// The maximum number of instances of one state that take part in the traffic at a time.
 const MAX_INSTANCES_PER_STATE: u32 = 500;
 
 /// The traffic of one machine.

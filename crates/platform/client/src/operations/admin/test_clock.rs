@@ -10,7 +10,7 @@ use crate::http::Operation;
 
 /// The clock of `quorate dev --test-clock`, or of a `TestCluster` that was built with `test_clock`.
 ///
-/// It stands still until it is advanced. Leases and the `timeout` of tasks stay on real time.
+/// It is frozen until it is advanced. Leases and the `timeout` of tasks stay on real time.
 ///
 /// # Examples
 ///
@@ -40,7 +40,7 @@ pub enum AdvanceError {
     /// The clock has not moved within its [timeout](TestClock::timeout).
     #[error("the test clock is still waiting for {waiting_for}")]
     Stuck {
-        /// The work that holds it up, such as a task that no worker takes.
+        /// The work that blocks it, such as a task that no worker leases.
         waiting_for: String,
     },
 }
@@ -54,13 +54,14 @@ impl Client {
 }
 
 impl TestClock {
-    /// Sets whether the clock stands still while a task is running or could start, as it does by
-    /// default. Turn that off to test a handler that is slow, or a worker that is missing.
+    /// Sets whether the clock stops while a task is running or could start, as it does by default.
+    /// Turn that off to test a handler that is slow, or a worker that is missing.
     pub fn wait_for_tasks(self, wait_for_tasks: bool) -> Self {
         TestClock { wait_for_tasks, ..self }
     }
 
-    /// Sets how much real time the work at any one moment may take. The default is a minute.
+    /// Sets the real-time limit for the work that is due at any one instant. The default is a
+    /// minute.
     pub fn timeout(self, timeout: Duration) -> Self {
         TestClock { timeout, ..self }
     }

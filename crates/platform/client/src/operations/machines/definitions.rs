@@ -25,8 +25,9 @@ impl Client {
     /// - Refused with `invalid_argument` if the definition is that of another machine.
     /// - Refused with `version_conflict` if its version exists with another definition, or is below
     ///   the latest.
-    /// - Refused with `refused` if it does not fit a version in use; the problem lists the `breaks`.
-    /// - Refused with `limit_reached` or `quota_exceeded` if the cluster has no room for it.
+    /// - Refused with `refused` if it is incompatible with a version in use; the problem lists the
+    ///   `breaks`.
+    /// - Refused with `limit_reached` or `quota_exceeded` if the cluster has no capacity for it.
     /// - The [common errors](Client#errors); it needs the role `definer`.
     pub async fn apply(
         &self,

@@ -30,13 +30,13 @@ pub struct ApplyAll {
 }
 
 impl ApplyAll {
-    /// Applies the definitions in spite of `breaks`. What then does not fit becomes an incident.
+    /// Applies the definitions despite `breaks`. Incompatible work then becomes an incident.
     pub fn force(mut self) -> Self {
         self.body.force = true;
         self
     }
 
-    /// Only returns the plan. Its `breaks` are then no error.
+    /// Only returns the plan. Its `breaks` then do not throw.
     pub fn dry_run(mut self) -> Self {
         self.body.dry_run = true;
         self

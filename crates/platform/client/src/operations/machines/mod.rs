@@ -1,4 +1,4 @@
-//! Machines: their definitions, and the way from one version to the next.
+//! Machines: their definitions, and migrations between versions.
 
 pub(crate) mod definitions;
 pub(crate) mod deployment;

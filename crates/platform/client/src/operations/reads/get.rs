@@ -25,7 +25,7 @@ impl Client {
     /// # Errors
     ///
     /// Refused with `machine_not_found` or `instance_not_found`, [`ClientError::TypeMismatch`] if
-    /// the instance does not fit the types of `M`, or a [common error](Client#errors).
+    /// the instance does not match the types of `M`, or a [common error](Client#errors).
     pub async fn get<M: Machine>(
         &self,
         machine: M,

@@ -109,8 +109,8 @@ impl Client {
 /// A list of instances with the state type `S` and the context type `C`.
 pub type Instances<S, C> = List<ListPage<ListedInstance<S, C>>>;
 
-/// A list whose pages have the type `P`. Read it with [`stream`](Self::stream), [`all`](Self::all)
-/// or [`page`](Self::page); see [`Client::list`] for an example.
+/// A paginated list whose pages have the type `P`. Read it with [`stream`](Self::stream),
+/// [`all`](Self::all) or [`page`](Self::page); see [`Client::list`] for an example.
 #[derive(Debug)]
 #[must_use = "call `stream`, `all` or `page` to read the list"]
 pub struct List<P> {
@@ -231,7 +231,7 @@ impl<P> List<P> {
         List::new(self.draft, self.operation.query(name, Some(value)))
     }
 
-    /// Sets the most items per request, from 1 to 1,000. Default: 100.
+    /// Sets the maximum number of items per request, from 1 to 1,000. Default: 100.
     pub fn page_size(self, size: u32) -> Self {
         self.set("limit", size)
     }
@@ -245,7 +245,7 @@ impl<P: Page> List<P> {
     ///
     /// - Those of the method that has returned the list, and the [common errors](Client#errors).
     /// - Refused with `invalid_argument` if the page size or the cursor is invalid.
-    /// - [`ClientError::TypeMismatch`] if an instance does not fit the types of its machine.
+    /// - [`ClientError::TypeMismatch`] if an instance does not match the types of its machine.
     pub async fn page(&self, start: Option<P::Next>) -> Result<P, ClientError> {
         self.draft.check()?;
         let operation = self.operation.clone().query(P::PARAMETER, start);

@@ -64,7 +64,7 @@ impl ReadStream {
         ReadStream { after: Some(cursor), ..self }
     }
 
-    /// Sets the most records in a page, from 1 to 1,000 (the default).
+    /// Sets the maximum number of records in a page, from 1 to 1,000 (the default).
     pub fn limit(self, limit: u32) -> Self {
         ReadStream { operation: self.operation.query("limit", Some(limit)), ..self }
     }
@@ -151,8 +151,9 @@ impl StreamReader {
         self.end.as_ref().filter(|_| self.records.is_empty())
     }
 
-    /// A reader that starts [`after`](ReadStream::after) this cursor gets the records that this one
-    /// has not returned yet. `None` until a reader that started without a cursor has a response.
+    /// A reader that starts [`after`](ReadStream::after) this cursor receives the records that this
+    /// one has not returned yet. `None` until a reader that started without a cursor has a
+    /// response.
     pub fn cursor(&self) -> Option<StreamCursor> {
         let cursor = self.request.after?;
         let offset = self.records.front().map_or(cursor.offset, |record| record.offset);
@@ -160,7 +161,8 @@ impl StreamReader {
     }
 
     async fn next_page(&self) -> Result<StreamPage, ClientError> {
-        // Get a cursor at once: a retry without one could continue in another instance with this id.
+        // Fetch a cursor immediately: a retry without one could continue in another instance with
+        // this id.
         if self.request.after.is_none() {
             return self.request.clone().wait(Duration::ZERO).await;
         }

@@ -31,7 +31,7 @@ impl Client {
     /// - Refused with `machine_not_found`, `instance_not_found`, `invalid_argument` if the instance
     ///   cannot rest in a state, or `compacted` if the changes since [`from`](Wait::from) are no
     ///   longer retained.
-    /// - [`ClientError::TypeMismatch`] if the instance does not fit the types of `M`.
+    /// - [`ClientError::TypeMismatch`] if the instance does not match the types of `M`.
     /// - [`ClientError::NotAccepted`] if no node has served the wait for the length of the call
     ///   timeout, or for 30 seconds if there is none.
     /// - The [common errors](Client#errors). Running out of time is an outcome, not an error.

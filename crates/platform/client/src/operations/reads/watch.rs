@@ -318,7 +318,7 @@ impl Watch {
         let mut endpoints = self.client.endpoints().to_vec();
         if let Some(previous) = &self.endpoint {
             endpoints.sort_by_key(|endpoint| endpoint.authority() == previous);
-            // A node ends all its streams at once, so spread the reconnects.
+            // A node ends all its streams at the same time, so spread the reconnects.
             tokio::time::sleep(self.backoff(1)).await;
         }
         let mut failures = Vec::new();

@@ -30,7 +30,7 @@ impl Client {
         List::new(Draft::new(self, machine.name()), operation)
     }
 
-    /// Lists the work of a machine that goes on by itself once its cause has passed, oldest first.
+    /// Lists the work of a machine that is blocked by a transient condition, oldest first.
     ///
     /// # Errors
     ///

@@ -63,8 +63,8 @@ impl Client {
         PollTasks { draft: Draft::new(self, machine.name()), body, wait: Duration::ZERO }
     }
 
-    /// Ends up to 1,000 attempts, and returns what became of each, in order. Send a report again
-    /// if its result is [`Unprocessed`](task::ReportStatus::Unprocessed).
+    /// Ends up to 1,000 attempts, and returns the result of each, in order. Send a report again if
+    /// its result is [`Unprocessed`](task::ReportStatus::Unprocessed).
     ///
     /// # Errors
     ///
@@ -136,7 +136,7 @@ pub struct PollTasks {
 }
 
 impl PollTasks {
-    /// Sets the most tasks to lease, from 1 (the default) to 1,000.
+    /// Sets the maximum number of tasks to lease, from 1 (the default) to 1,000.
     pub fn max(mut self, max: u32) -> Self {
         self.body.max = Some(max);
         self

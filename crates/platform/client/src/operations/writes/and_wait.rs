@@ -26,8 +26,8 @@ pub struct Waited<W, S, C> {
 /// The write `R`, followed by a [wait](crate::Client::wait) for its instance, which has the state
 /// type `S` and the context type `C`.
 ///
-/// The wait [belongs to the write](Wait::after), so it misses no state that the instance passes. If
-/// you repeat the call with the same `key`, it attaches to the same write.
+/// The wait [belongs to the write](Wait::after), so it misses no state that the instance passes
+/// through. If you repeat the call with the same `key`, it attaches to the same write.
 ///
 /// # Errors
 ///

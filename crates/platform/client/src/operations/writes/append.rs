@@ -58,7 +58,7 @@ pub(super) struct AppendFields {
 }
 
 impl Append {
-    /// Appends as the attempt that holds this lease, which the items then name.
+    /// Appends as the attempt that holds this lease, and tags the items with it.
     pub fn lease(mut self, lease: Lease) -> Self {
         self.fields.body.lease = Some(lease);
         self

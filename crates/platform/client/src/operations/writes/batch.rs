@@ -26,7 +26,7 @@ pub const MAX_BATCH_LEN: usize = 1_000;
 /// the response has begun. This size is well below the 1 MiB that nginx accepts by default, and
 /// uploads within the request timeout even on a slow link.
 pub const MAX_BATCH_BYTES: usize = 256 << 10;
-/// The most bytes that a key, or a number in a session, adds to a line.
+/// The maximum number of bytes that a key, or a number in a session, adds to a line.
 const REQUEST_ID_BYTES: usize = 88;
 
 /// Batches.
@@ -35,10 +35,10 @@ impl Client {
     /// succeeds or fails by itself.
     ///
     /// The lines are split into consecutive requests of at most [`MAX_BATCH_LEN`] lines and
-    /// [`MAX_BATCH_BYTES`]; the call timeout applies to each part. Lines that get a transient error
-    /// or no response are retried, unless that could apply a line twice (it has no request id) or
-    /// reorder the lines of an instance. If a line is left with a transient error, the later parts
-    /// are not sent, so that they cannot overtake it; their lines fail with `not_ready`.
+    /// [`MAX_BATCH_BYTES`]; the call timeout applies to each part. Lines that receive a transient
+    /// error or no response are retried, unless that could apply a line twice (it has no request
+    /// id) or reorder the lines of an instance. If a line is left with a transient error, the later
+    /// parts are not sent, so that they cannot overtake it; their lines fail with `not_ready`.
     ///
     /// # Errors
     ///
@@ -337,7 +337,7 @@ impl<'a> Line<'a> {
         self.json.len() + if self.needs_id { REQUEST_ID_BYTES } else { 0 }
     }
 
-    /// Adds a request id. The later a number is taken, the more it can acknowledge.
+    /// Adds a request id. The later a number is assigned, the more it can acknowledge.
     fn identify(&mut self, numbered: Option<Numbered>) {
         let field = match &numbered {
             Some(numbered) => format!(",\"request\":\"{}\"", numbered.request),

@@ -64,7 +64,7 @@ impl Client {
         BulkOperation::new(self, machine.name(), &["incidents", "repair"], request)
     }
 
-    /// Runs all tasks now that wait for a retry. It needs the role `operator`.
+    /// Immediately retries all tasks that are in backoff. It needs the role `operator`.
     pub fn retry_all_tasks(&self, machine: impl Machine, request: &RetryAllTasks) -> BulkOperation {
         BulkOperation::new(self, machine.name(), &["tasks", "retry-all"], request)
     }
@@ -119,7 +119,7 @@ impl BulkOperation {
 
     write_options!();
 
-    /// Starts the job without waiting for it. A dry run is always carried to its end.
+    /// Starts the job without waiting for it. A dry run always runs to completion.
     ///
     /// # Errors
     ///

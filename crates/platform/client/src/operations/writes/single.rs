@@ -207,8 +207,8 @@ impl Client {
         Delete::new(self, &["v1", "machines", machine.name(), "instances", id])
     }
 
-    /// Lets a child run on without its parent, which takes that as the child's failure. Use it for
-    /// a child that never handles its cancel event. Abandoning it again has no effect.
+    /// Detaches a child, which keeps running. Its parent treats it as failed. Use it for a child
+    /// that never handles its cancel event. Abandoning it again has no effect.
     ///
     /// # Errors
     ///
@@ -371,8 +371,8 @@ impl<M: Machine> Propose<M> {
         self
     }
 
-    /// After [`force`](Self::force): enters the state even if the effects in the undo log might
-    /// then be neither committed nor undone.
+    /// After [`force`](Self::force): enters the state even if this skips the compensation in the
+    /// undo log.
     pub fn skip_undo(mut self) -> Self {
         self.body.skip_undo = true;
         self
@@ -489,7 +489,7 @@ impl Delete {
 }
 
 impl Delete<DeletedMachine> {
-    /// Deletes the machine even if another one names it, or its messages are on their way.
+    /// Deletes the machine even if another one refers to it, or its messages are still in flight.
     pub fn force(self) -> Self {
         Delete { operation: self.operation.query("force", Some(true)), ..self }
     }

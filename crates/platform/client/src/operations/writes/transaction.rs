@@ -38,9 +38,9 @@ pub struct Write {
 }
 
 impl Write {
-    /// A step of a [transaction](Client::transact) that completes a task, so that its `onDone` is
-    /// taken together with the other steps or not at all. The transaction is rejected with
-    /// `lease_lost` if the lease has ended. A batch cannot have such a line.
+    /// A step of a [transaction](Client::transact) that completes a task, so that its `onDone` runs
+    /// atomically with the other steps. The transaction is rejected with `lease_lost` if the lease
+    /// has ended. A batch cannot have such a line.
     ///
     /// The transaction first waits for the attempt's [appends](crate::Task::append).
     pub fn complete_task(machine: impl Machine, lease: Lease, output: impl Serialize) -> Write {

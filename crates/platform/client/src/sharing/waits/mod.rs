@@ -1,9 +1,9 @@
 //! Waits share `POST /v1/waits`.
 //!
 //! A wait cannot be added to an open request, so there are three *lanes*, whose requests differ in
-//! length. A free lane takes all waits that no longer lane has, even if a shorter one has them; the
-//! first answer wins. So a lone wait leaves at once, a new one is soon observed, and those that last
-//! end up in few, long requests.
+//! length. A free lane collects all waits that no longer lane has, even if a shorter one has them;
+//! the first answer wins. So a single wait is sent immediately, a new one is soon observed, and
+//! those that last end up in few, long requests.
 
 mod request;
 mod waiter;
@@ -41,7 +41,8 @@ struct State {
     waiters: [BTreeMap<u64, Arc<Waiter>>; LANES + 1],
     open_requests: [usize; LANES],
     next_number: u64,
-    /// The most bytes in a request, if one was refused as too large. It holds while there are waits.
+    /// The maximum number of bytes in a request, if one was refused as too large. It holds while
+    /// there are waits.
     reduced_bytes: Option<usize>,
     /// The errors since a request last made progress, for the callers that give up.
     failures: Failures,
@@ -74,7 +75,7 @@ impl Lanes {
             parts.push(rest.by_ref().take(len).cloned().collect());
         }
         state.open_requests[lane] = parts.len();
-        // A runtime that is shutting down drops a request at once.
+        // A runtime that is shutting down drops a request immediately.
         drop(state);
         for waiters in parts {
             tokio::spawn(Request::new(client.clone(), lane, waiters).run());

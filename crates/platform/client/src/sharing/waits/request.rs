@@ -28,7 +28,7 @@ pub(super) struct Request {
     has_finished: bool,
 }
 
-/// Passes the response of one attempt on to its waits.
+/// Forwards the response of one attempt to its waits.
 struct Reader<'a> {
     request: &'a Request,
     endpoint: &'a str,
@@ -67,7 +67,7 @@ impl Request {
 
     async fn send(&self) {
         let Request { client, waiters, signals, .. } = self;
-        // It has no `wait`, because a healthy node sends its first line at once.
+        // It has no `wait`, because a healthy node sends its first line immediately.
         let template = list_operation("waits", []);
         let bytes = waiters.iter().map(|waiter| waiter.bytes()).sum();
         let mut attempts = Attempts::new(client.endpoints().len(), None);
@@ -211,7 +211,7 @@ impl Reader<'_> {
             }
             Err(problem) => return waiter.finish(lanes, Err(self.refusal(problem))),
         }
-        // The wait goes on, and the others may keep this response open for long.
+        // The wait continues, and the others may keep this response open for long.
         if self.open.iter().any(Option::is_some) {
             lock(&lanes.state).uncover(*lane, waiter);
             lanes.start_requests(client);

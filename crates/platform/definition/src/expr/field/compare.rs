@@ -1,4 +1,4 @@
-//! Compares two declarations: does every value of one fit the other?
+//! Compares two declarations: is every value of one valid for the other?
 //!
 //! This mirrors `conform`, which checks a single value. Only the limits on the total size and depth
 //! of a value are not considered.

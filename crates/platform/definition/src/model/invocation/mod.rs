@@ -84,7 +84,7 @@ pub struct Invocation {
     pub undo: Option<Arc<Task>>,
     /// Whether the invocation may run again while its earlier items are in the undo log.
     pub accumulate: bool,
-    /// How many items may run at once. `None` for no limit.
+    /// How many items may run concurrently. `None` for no limit.
     pub max_concurrency: Option<u32>,
     /// Whether the first failure cancels the other items, and leads to `onError`.
     pub fail_fast: bool,

@@ -164,7 +164,7 @@ impl Invocation {
     /// those parts of `outputs` and `outcomes` that an expression reads.
     ///
     /// # Errors
-    /// If a value does not fit this version, if a list would have more than
+    /// If a value is incompatible with this version, if a list would have more than
     /// [`MAX_COLLECTED_ITEMS`] entries, or if the event would exceed 256 KiB.
     pub fn done_event(
         &self,

@@ -36,7 +36,7 @@ impl TaskEvent<'_> {
     }
 }
 
-/// The output of a task does not fit its declaration.
+/// The output of a task does not match its declaration.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum OutputError {
     /// The text cannot be read.

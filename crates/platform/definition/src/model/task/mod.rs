@@ -70,7 +70,7 @@ pub struct Task {
     pub priority: Option<Arc<Expression>>,
     /// A string or integer expression; see [`Task::eval_key`].
     pub key: Option<Arc<Expression>>,
-    /// How many tasks of this name may run at once.
+    /// How many tasks of this name may run concurrently.
     pub concurrency: Option<Concurrency>,
     /// How many tasks of this name may start within a period.
     pub rate: Option<Rate>,

@@ -6,7 +6,7 @@
 //! | `deadline` | `DEADLINE` machine, time, event | the id of the instance whose timer is due |
 //! | `occupancy` | `OCCUPANCY` machine, state, value | the number of instances, for `limit.per` |
 //! | `queue` | `WAITER` machine, state, value, ticket | an instance that waits for a limit |
-//! | `keys`, `set`, `build` | `INDEX` generation, … | nothing; the declared `indexes` (ADR 48) |
+//! | `keys`, `set`, `build` | `INDEX` generation, … | nothing; the declared `indexes` (ADR 16) |
 //!
 //! A query uses them through `plan`, and `interval` finds the values that its filter allows.
 

@@ -92,6 +92,7 @@ fn a_new_limit_counts_the_instances_of_older_versions() {
     );
 }
 
+/// Threat: one `definer` exhausts the limit on the number of definitions.
 #[test]
 fn each_principal_gets_half_of_the_definitions_that_are_left() {
     let mut driver = Driver::new(Limits { max_definitions: 17, ..Limits::default() });

@@ -116,6 +116,8 @@ fn create(machine: &str, id: usize) -> Command {
 }
 
 /// Regression test: each line had a full budget, so this entry of 6 KB wrote hundreds of megabytes.
+///
+/// Threat: a client exhausts the nodes' memory with commands that make large changes.
 #[test]
 fn lines_that_find_a_timer_overdue_end_their_entry() {
     let mut node = Node::new();
@@ -170,6 +172,8 @@ fn a_command_with_a_budget_of_its_own_ends_its_entry() {
 }
 
 /// Changing each of the instances once would write 8 MB.
+///
+/// Threat: a client exhausts the nodes' memory with commands that make large changes.
 #[test]
 fn every_kind_of_entry_writes_a_bounded_amount() {
     const INSTANCES: usize = 32;

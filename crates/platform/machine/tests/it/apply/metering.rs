@@ -100,8 +100,10 @@ fn data_is_parsed_once_however_many_instances_are_tried() {
     assert!(for_many < 10 * for_one, "{for_many} bytes for 1,000 instances, {for_one} for one");
 }
 
-/// Regression test: this transaction of 1 MB held up every node for seconds, and again at each
+/// Regression test: this transaction of 1 MB blocked every node for seconds, and again at each
 /// restart.
+///
+/// Threat: a client stalls the nodes with one expensive command.
 #[test]
 fn a_transaction_that_tries_too_many_events_is_rejected_and_rolled_back() {
     let mut driver = many_events(100);

@@ -131,6 +131,7 @@ fn an_instance_stays_with_its_version_and_counts_show_every_state() {
     assert_eq!(lifecycle.states.values().collect::<Vec<_>>(), [&0, &0, &0]);
 }
 
+/// Threat: a client crashes the nodes with an invalid command.
 #[test]
 fn an_invalid_command_in_the_log_is_rejected() {
     let mut driver = Driver::new(Limits::default());
@@ -169,6 +170,7 @@ fn instances_are_listed_page_by_page_in_byte_order() {
     assert_eq!(unknown.to_string(), "instance \"e\" not found in machine \"lifecycle\"");
 }
 
+/// Threat: a client stalls a node with one expensive query.
 #[test]
 #[ignore = "needs a long run"]
 fn a_search_by_id_for_a_rare_value_stops_and_is_continued() {

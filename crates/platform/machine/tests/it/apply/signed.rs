@@ -112,6 +112,7 @@ fn a_signed_proposal_can_create_its_instance() {
     assert_eq!(apply(&mut driver, &sign(&text, 1)), "Init -start-> Running r2");
 }
 
+/// Threat: a compromised node alters a signed proposal, or forges a user's signature.
 #[test]
 fn tampered_proposals_have_no_effect() {
     let mut driver = cluster();

@@ -251,7 +251,7 @@ fn a_child_that_has_accepted_its_cancel_event_is_undone_as_cancelled() {
     assert_eq!(seen(&recalls[1]), json!(["p.1.1", { "n": 1 }, "cancelled"]));
 }
 
-/// Nobody has proposed `(compensated)`, although it can follow a proposal in the same entry.
+/// No caller has proposed `(compensated)`, although it can follow a proposal in the same entry.
 #[test]
 fn the_end_of_a_compensation_has_no_actor() {
     let chart =

@@ -1,4 +1,4 @@
-//! Definitions are added together, and only if they fit the versions in use.
+//! Definitions are added together, and only if they are compatible with the versions in use.
 
 use quorate_api::deployment::{Deployment, DeploymentFinding};
 use quorate_machine::task::{FlowLimits, Operation};
@@ -499,7 +499,8 @@ fn the_children_of_a_deleted_machine_do_not_count_for_its_namesake() {
     machines.deploys(&[("box", 2, &box_with("sku.type = 'string'").replace("grams", "ounces"))]);
 }
 
-/// Found by swarm seed 54005451: such a message can become an incident, and its retry must fit.
+/// Found by swarm seed 54005451: such a message can become an incident, and its retry must be
+/// compatible.
 #[test]
 fn a_deferred_message_keeps_the_version_of_its_sender_in_use() {
     let mut machines = Machines::new(&[("bill", BILL), ("payment", &payment("lines = '[]'"))]);

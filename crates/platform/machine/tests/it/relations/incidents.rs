@@ -513,7 +513,7 @@ fn the_stored_format_of_runs_jobs_and_blocked_work_is_pinned() {
     machines.propose("m/deferring finish");
     machines.define("sender", 1, FAULTY);
     machines.driver.registry.suspend("m");
-    // One message waits, and holds up the other.
+    // One message waits, and blocks the other.
     machines.propose("sender/s message create={}");
     machines.propose("sender/s message");
     machines.driver.apply(&propose("child/p.1.0 finish"));

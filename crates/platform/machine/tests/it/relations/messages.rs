@@ -88,6 +88,8 @@ fn a_new_version_revokes_the_roles_of_pending_messages() {
 
 /// Regression test: anyone could list the role in a version that reached nothing, and so was not
 /// checked for it.
+///
+/// Threat: a `definer` escalates its privileges through a definition.
 #[test]
 fn a_version_that_sends_nothing_grants_no_role_to_older_ones() {
     let mut machines = pair(Limits::default());
@@ -122,6 +124,7 @@ fn a_rejected_transaction_sends_nothing() {
     assert!(machines.find("receiver/r").is_none());
 }
 
+/// Threat: a client delays another machine's messages with a loop of its own.
 #[test]
 fn a_loop_of_messages_delays_no_other_machine() {
     let twice = "{ machine = 'echo', id = 'id', event = 'go' }";

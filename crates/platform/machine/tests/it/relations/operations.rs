@@ -1,5 +1,5 @@
 //! What migration, forcing, deletion, import, a restore and the quota do to relations. See
-//! "Operations" in `docs/reference/children.md`.
+//! "Operations" in `docs/guides/children.md`.
 
 use quorate_api::task::LeasedTask;
 use quorate_machine::task::{Operation, TaskCommand};

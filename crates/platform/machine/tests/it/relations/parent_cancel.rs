@@ -1,5 +1,5 @@
 //! The cancel event of a parent, which stays deferred until its child handles it
-//! (`docs/reference/children.md`).
+//! (`docs/guides/children.md`).
 
 use quorate_api::relations::{EventCauseKind, ItemStatus};
 use serde_json::json;

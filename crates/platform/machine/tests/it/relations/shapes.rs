@@ -104,7 +104,7 @@ impl Shape {
     }
 }
 
-/// The instance `m/p`, and whoever does the work of its items.
+/// The instance `m/p`, and the workers or children that run its items.
 pub(super) struct Invoker {
     pub(super) machines: Machines,
     shape: Shape,

@@ -1,4 +1,4 @@
-//! The rules of `docs/reference/panics.md`.
+//! The rules of `docs/guides/panics.md`.
 
 use quorate_api::definition::HOUSEKEEPING;
 use quorate_api::feed::EventFilter;

@@ -1,4 +1,4 @@
-//! Work that waits for a cause to pass, and the turns that machines get (ADR 99).
+//! Work that is blocked by a transient error, and fair scheduling between machines (ADR 19).
 
 use quorate_machine::{Command, Limits};
 use quorate_replica::state_machine::StateMachine;

@@ -156,7 +156,7 @@ fn series_beyond_the_limits_are_summed_up_and_a_deletion_makes_room() {
     driver.line("propose m6/a go");
     let after = counters(&driver);
     assert!(after.iter().all(|line| !line.starts_with("m0")));
-    // A count keeps its labels, so the room goes to one that is new.
+    // A count keeps its labels, so the free slot goes to a new one.
     assert!(after.iter().all(|line| !line.starts_with("m6")));
     driver.line("propose m6/a !s0");
     assert!(counters(&driver).contains(&"m6 s100 (force) s0 1".to_owned()));

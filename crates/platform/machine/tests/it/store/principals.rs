@@ -86,6 +86,8 @@ fn change_by(driver: &mut Driver, caller: Option<&str>, change: AccessChange) ->
 
 /// Regression test: the server checked these rules before proposing, so concurrent requests passed
 /// them together.
+///
+/// Threat: an operator empties the principal table, or changes it after being revoked.
 #[test]
 fn no_order_of_changes_empties_the_table_or_lets_a_former_operator_act() {
     let add = |name: &str, role: &str| {

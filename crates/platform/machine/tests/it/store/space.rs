@@ -29,7 +29,8 @@ fn the_log_has_at_most_a_third_more_than_the_feed_and_the_histories() {
         let mut driver = Driver::new(Limits { event_block_bytes: 2_000, ..Limits::default() });
         let history = [1, 3, 100][random.usize(..3)];
         driver.define(&format!("history = {history}\n{DOCUMENT}"));
-        // An event in the feed needs the large context that it refers to, so those get no events.
+        // An event in the feed needs the large context that it refers to, so those receive no
+        // events.
         let has_large_context = seed % 3 == 0;
         let shrinks_at = random.usize(..5);
         for phase in 0..5 {

@@ -149,7 +149,7 @@ fn new_settings_apply_to_open_tasks_in_bounded_steps() {
     jobs.add("a1 b1 c1 a2 b2 c2");
     jobs.poll(3);
     jobs.add("d1 d+");
-    // A stricter rule holds at once, before any wake entry has gone through the keys.
+    // A stricter rule applies immediately, before any wake entry has gone through the keys.
     jobs.define(&queue("ordered = true\nlease = '5s'"));
     let tasks = jobs.poll(9);
     assert_eq!(instances(&tasks), "d1");
@@ -184,7 +184,7 @@ fn a_worker_for_one_key_leaves_the_place_that_it_frees_to_the_polls_that_wait() 
     let of_b = jobs.poll_with(json!({ "tasks": ["work"], "key": "b" }));
     assert_eq!(instances(&of_b), "b1");
 
-    // A worker for all keys serves them in turn, so it may go on at once.
+    // A worker for all keys serves them in turn, so it may continue immediately.
     let reports = json!([{ "lease": of_b[0].lease, "action": "complete" }]);
     assert_eq!(instances(&jobs.poll_with(json!({ "tasks": ["work"], "reports": reports }))), "a2");
 }

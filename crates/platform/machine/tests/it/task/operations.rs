@@ -110,7 +110,7 @@ fn a_migration_keeps_a_task_that_the_new_state_invokes_too() {
     );
     let items = jobs.migrate().groups.pop().unwrap().items;
     assert_eq!([items.cancelled, items.started], [1, 1]);
-    // Its task has ended too early for the new `onDone`, so only a restart lets it go on.
+    // Its task has ended too early for the new `onDone`, so only a restart lets it proceed.
     assert_eq!(jobs.status("ended"), "B ready");
     assert_eq!(jobs.status("moved+"), "C ready cancelling");
     assert_eq!(jobs.queue().states["A"].running, 1);

@@ -1,4 +1,4 @@
-//! Purges hide an instance at once, and a compaction removes it (`docs/guides/erasure.md`).
+//! Purges hide an instance immediately, and a compaction removes it (`docs/guides/erasure.md`).
 
 use quorate_machine::{
     COMPACTION_DELAY_MS, Command, EventFilter, HistoryKind, Limits, Reply, StorageChange,

@@ -114,8 +114,8 @@ impl Catalog {
         Ok(catalog)
     }
 
-    /// Takes the result of reading something that the base or segment `name` needs. Damage makes that
-    /// unusable, and gives `None`.
+    /// Handles the result of reading something that the base or segment `name` needs. Damage makes
+    /// that unusable, and gives `None`.
     pub(in crate::backup) fn note<T>(
         &mut self,
         name: String,
@@ -163,8 +163,9 @@ impl Catalog {
         let ends = chain.main_ends(fork_index.unwrap_or(u64::MAX));
         let last_index = self.last_index();
         let is_short = ends.iter().all(|end| end.index < last_index);
-        let short = is_short
-            .then(|| format!("the log goes on to index {last_index}, but no base leads there"));
+        let short = is_short.then(|| {
+            format!("the log continues to index {last_index}, but no base backup leads there")
+        });
         ArchiveSummary {
             cluster: self.objects.cluster.to_string(),
             bases: self.bases.len() as u64,

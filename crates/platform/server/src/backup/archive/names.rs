@@ -1,6 +1,6 @@
 //! The names of the objects. They say so much that a restore can be planned from a listing.
 //!
-//! Other people may put files into the location later. Only a name of exactly one of these forms
+//! Other programs may put files into the location later. Only a name of exactly one of these forms
 //! counts as the archive's, and may be deleted.
 
 use std::collections::BTreeMap;
@@ -45,7 +45,7 @@ pub(in crate::backup) trait Name<const N: usize>: Copy + Ord {
         let parse = |text: &str| text.parse().ok().filter(|number| *number < NUMBER_LIMIT);
         let numbers: Vec<u64> = numbers.map(parse).collect::<Option<_>>()?;
         let parsed = Self::from_numbers(numbers.try_into().ok()?);
-        // Somebody else's `purges/2024-01-31-08` consists of four numbers too.
+        // An unrelated file such as `purges/2024-01-31-08` consists of four numbers too.
         (parsed.name() == name).then_some(parsed)
     }
 }

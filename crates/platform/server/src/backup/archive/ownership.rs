@@ -40,7 +40,8 @@ impl Archive {
         }
         match self.writer_of(HEAD).await {
             Ok(Some(cluster)) if marker.is_some() => Ok(Some((HEAD.to_owned(), cluster))),
-            // All formats have the same frame and an end mark, so an older archive gets a clear error.
+            // All formats have the same frame and an end mark, so an older archive receives a clear
+            // error.
             other => failure.or(other.err()).map_or(Ok(None), Err),
         }
     }
@@ -66,7 +67,7 @@ impl Objects {
         Ok(())
     }
 
-    /// Like [`check_owner`](Self::check_owner), but takes an empty location.
+    /// Like [`check_owner`](Self::check_owner), but accepts an empty location.
     pub(in crate::backup) async fn claim(&self) -> Result<()> {
         match self.check_owner().await {
             Err(ArchiveError::Vanished) => {}

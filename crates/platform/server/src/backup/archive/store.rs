@@ -240,7 +240,8 @@ impl Archive {
 
     /// Pass only names that were listed. Garage 2.2 fails a bulk deletion that has any other.
     pub(in crate::backup) async fn delete(&self, names: Vec<String>) -> Result<()> {
-        // The library would send many pages at once, and on a slow link none would arrive in time.
+        // The library would send many pages concurrently, and on a slow link none would arrive in
+        // time.
         for page in names.chunks(1_000) {
             let paths: Vec<_> = page.iter().map(|name| Ok(name.as_str().into())).collect();
             let mut results = self.store()?.delete_stream(stream::iter(paths).boxed());

@@ -40,7 +40,7 @@ impl<'a> Download<'a> {
     /// Iterates over the entries after the base, in batches.
     pub(super) fn log(&self) -> impl Iterator<Item = io::Result<Vec<Entry>>> {
         let segments = &self.plan.route.segments;
-        // As tasks, the downloads go on while the caller writes to its disk.
+        // As tasks, the downloads continue while the caller writes to its disk.
         let read = |&segment| {
             let objects = self.objects.clone();
             AbortOnDropHandle::new(tokio::spawn(async move { objects.read_segment(segment).await }))

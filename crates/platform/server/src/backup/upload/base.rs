@@ -116,7 +116,7 @@ impl<S: Source> Uploader<'_, S> {
     }
 
     /// Uploads the parts that the series lacks, and returns their size. That can take hours, so the
-    /// checks of the last base go on between the parts.
+    /// checks of the last base continue between the parts.
     async fn upload_files(
         &self,
         name: BaseName,

@@ -49,7 +49,8 @@ struct Needed {
 
 impl<S: Source> Uploader<'_, S> {
     /// Runs one check, and publishes the result. It reads for at most one `check_interval`, and the
-    /// next one goes on from there. Returns the catalog if all is well, and the base has been read back.
+    /// next one continues from there. Returns the catalog if all is well, and the base has been
+    /// read back.
     pub(super) async fn check(&self, evidence: &mut Evidence) -> Option<Catalog> {
         self.update(|progress| progress.is_head_foreign = false);
         // All that was uploaded by now must be in the listing.
@@ -71,7 +72,7 @@ impl<S: Source> Uploader<'_, S> {
             let reachable = || catalog.chain().range_before(u64::MAX).map(|range| range.last_ms);
             match &result {
                 Err(error) if error.is_damage() => {
-                    tracing::warn!(%error, "the backup is damaged; taking a full base");
+                    tracing::warn!(%error, "the backup is damaged; taking a full base backup");
                     progress.base = None;
                     progress.head_mut().is_damaged = true;
                     progress.next_series = random_number();
@@ -82,7 +83,8 @@ impl<S: Source> Uploader<'_, S> {
                 Ok(_) | Err(_) => {}
             }
         });
-        // If the cluster stayed idle, a restore would take the other history for its continuation.
+        // If the cluster stayed idle, a restore would mistake the other history for its
+        // continuation.
         if matches!(result, Err(ArchiveError::Forked { .. })) && !evidence.has_exposed_fork {
             evidence.has_exposed_fork = self.source.remember_location().await.is_ok();
         }

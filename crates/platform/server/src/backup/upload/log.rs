@@ -33,7 +33,7 @@ impl<S: Source> Uploader<'_, S> {
             let Some(last) = entries.last() else {
                 tracing::warn!(
                     after = from.index,
-                    "the backup has a gap, because the next entry was removed or skipped; taking a new base"
+                    "the backup has a gap, because the next entry was removed or skipped; taking a new base backup"
                 );
                 self.update(|progress| progress.has_gap = true);
                 return Ok(None);

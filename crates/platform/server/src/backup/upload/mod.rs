@@ -1,8 +1,8 @@
 //! Keeps the archive restorable.
 //!
 //! The leader uploads, because it has every committed entry. All progress is in the archive, so the
-//! next leader goes on from there. Two loops run side by side, because the log must not wait for a
-//! large base:
+//! next leader continues from there. Two loops run side by side, because the log must not wait for
+//! a large base:
 //!
 //! - `log` uploads the new entries, the purges and the end mark.
 //! - The other takes a `base` when one is due, runs the `check` that a restore would work, and only
@@ -89,7 +89,7 @@ impl<S: Source> Uploader<'_, S> {
         let mut evidence = Evidence::default();
         let mut catalog = Catalog::list(&self.objects).await?;
         let history = self.check_history(&mut catalog, &mut evidence).await;
-        // Nobody can tell whether this leader or the last writer is the copy.
+        // The node cannot tell whether this leader or the last writer is the copy.
         if matches!(history, Err(ArchiveError::Forked { .. })) && !catalog.is_disputed {
             self.objects.write_body(DISPUTED, &[]).await?;
         }
@@ -106,7 +106,8 @@ impl<S: Source> Uploader<'_, S> {
     async fn upload_log(&self) -> ArchiveError {
         loop {
             let next = Instant::now() + self.settings.interval;
-            // Without this, the upload would go on into the directory on which a share was mounted.
+            // Without this, the upload would continue into the directory on which a share was
+            // mounted.
             let result = match self.objects.check_owner().await {
                 Ok(()) => self.upload_round().await,
                 Err(error @ ArchiveError::Store(_)) => Err(error),
@@ -131,7 +132,7 @@ impl<S: Source> Uploader<'_, S> {
                     evidence.forget_reads();
                     check_at = Instant::now();
                 } else if self.progress.borrow().base.is_none() {
-                    // No check can pass without a new base, and a full bucket has no room for one.
+                    // No check can pass without a new base, and a full bucket has no space for one.
                     self.make_room(&mut evidence).await;
                 }
             }

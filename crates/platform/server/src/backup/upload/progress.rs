@@ -23,7 +23,7 @@ pub(super) struct Progress {
     pub(super) last_segment: Option<SegmentName>,
     /// The last end mark that this leader has written or read.
     pub(super) stored_head: Option<Head>,
-    /// Whether somebody else has changed it since the last check.
+    /// Whether another writer has changed it since the last check.
     pub(super) is_head_foreign: bool,
     /// The cluster at the last upload of the log.
     pub(super) present: Option<Present>,
@@ -40,10 +40,10 @@ pub(super) struct Progress {
     /// Whether a base of another series leads to the end of the chain too. Without one, a single
     /// damaged file would make a restore impossible.
     pub(super) has_fallback: bool,
-    /// The series of the next base. Two series take turns, so that no object is needed by both of the
-    /// two newest bases.
+    /// The series of the next base. Two series alternate, so that no object is needed by both of
+    /// the two newest bases.
     pub(super) next_series: u64,
-    /// The parts of the last attempt at a base, with which the next attempt can go on.
+    /// The parts of the last attempt at a base, with which the next attempt can continue.
     pub(super) attempted_parts: Vec<PartName>,
 
     pub(super) log_error: Option<String>,

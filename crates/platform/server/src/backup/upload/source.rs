@@ -45,7 +45,7 @@ pub(in crate::backup) trait Source {
     /// that entry is gone, or must not be restored.
     async fn entries(&self, from: u64) -> Result<Vec<Entry>>;
 
-    /// Keeps the entries after this index, if there is room.
+    /// Keeps the entries after this index, if there is disk space.
     async fn retain_log(&self, after: u64);
 
     /// Returns the next purges from this number on, as far as they are still listed.

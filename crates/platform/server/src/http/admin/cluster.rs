@@ -149,10 +149,10 @@ async fn transfer_leadership(
         .map(Json)
 }
 
-/// Confirm the time after a leap of the clocks
+/// Confirm the time after a clock jump
 ///
 /// Log time then follows the clocks again, and all timers up to the new time fire. If the clocks
-/// have not leapt, nothing changes.
+/// have not jumped, nothing changes.
 ///
 /// Fails with `refused` if the clocks of the cluster show another time.
 #[cfg_attr(feature = "schemas", utoipa::path(

@@ -36,7 +36,7 @@ async fn backup(State(service): State<Service>, context: RequestContext) -> Resu
     let mut response =
         response::streamed("application/octet-stream", Body::from_stream(chunks.items));
     response.headers_mut().insert(header::CONTENT_LENGTH, size.into());
-    // The body has no place for a reason, so an interrupt breaks it off.
+    // An interrupt aborts the body, because its format cannot carry an error.
     let last_frame = |reason| Err(axum::Error::new(reason));
     response.extensions_mut().insert(Interruptible { interrupt: chunks.interrupt, last_frame });
     Ok(response)

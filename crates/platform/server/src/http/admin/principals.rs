@@ -43,16 +43,16 @@ async fn get_access(
 /// Fails with `not_ready` if the node cannot reach the identity provider.
 #[cfg_attr(feature = "schemas", utoipa::path(
     get, path = "/v1/sign-in", tag = "access", security(()),
-    responses((status = 200, description = "How people sign in.", body = SignIn)),
+    responses((status = 200, description = "The single sign-on settings.", body = SignIn)),
     extensions(("x-method" = json!("principals.signInSettings"))),
 ))]
 async fn get_sign_in_settings(State(service): State<Service>) -> Result<Json<SignIn>> {
     service.get_sign_in_settings().await.map(Json)
 }
 
-/// Exchange an authorization code for a person's tokens
+/// Exchange an authorization code for a user's tokens
 ///
-/// The node passes the code on to the identity provider, with the client secret if it has one.
+/// The node forwards the code to the identity provider, with the client secret if it has one.
 ///
 /// Fails with `unauthenticated` if the provider refuses, with `not_ready` if the node cannot reach
 /// it, and with `refused` if the node has no `oidc.issuer`.
@@ -69,9 +69,9 @@ async fn finish_sign_in(
     service.finish_sign_in(&context, request).await.map(Json)
 }
 
-/// Renew a person's tokens
+/// Renew a user's tokens
 ///
-/// The node passes the request on to the identity provider, with the client secret if it has one.
+/// The node forwards the request to the identity provider, with the client secret if it has one.
 ///
 /// Fails with `unauthenticated` if the provider refuses, with `not_ready` if the node cannot reach
 /// it, and with `refused` if the node has no `oidc.issuer`.

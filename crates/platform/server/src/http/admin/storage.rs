@@ -40,13 +40,13 @@ async fn set_storage(
     service.set_storage(&context, request).await.map(Json)
 }
 
-/// Start to verify the files of all nodes
+/// Start verifying the files of all nodes
 ///
 /// Each node reads its whole state at one log index, and repairs any damage from its peers. It is
 /// done when `storage.verification.index` in its entry of `GET /v1/cluster` has reached `index`.
 #[cfg_attr(feature = "schemas", utoipa::path(
     post, path = "/v1/storage/verify", tag = "cluster", params(Timeout),
-    responses((status = 200, description = "The nodes have been asked.", body = MaintenanceStarted)),
+    responses((status = 200, description = "The verification has started.", body = MaintenanceStarted)),
     extensions(
         ("x-role" = json!("operator")), ("x-method" = json!("cluster.verifyStorage")),
         ("x-idempotent" = json!(true)),
@@ -59,7 +59,7 @@ async fn verify_storage(
     service.verify_storage(&context).await.map(Json)
 }
 
-/// Start to remove deleted and purged data from the files of all nodes
+/// Start removing deleted and purged data from the files of all nodes
 ///
 /// In `GET /v1/cluster`, `storage.compacting` is true at first. After that, a node is done when its
 /// `storage.compacted_index` has reached the cluster's `storage.compaction_index`.

@@ -36,7 +36,7 @@ async fn get_test_clock(
 /// `invalid_argument` if the clock is past `to_ms`.
 #[cfg_attr(feature = "schemas", utoipa::path(
     post, path = "/v1/test-clock/advance", tag = "cluster", params(Timeout), request_body = AdvanceTestClock,
-    responses((status = 200, description = "How far the clock has got.", body = TestClockStatus)),
+    responses((status = 200, description = "The time that the clock has reached.", body = TestClockStatus)),
     extensions(("x-role" = json!("operator")), ("x-idempotent" = json!(true))),
 ))]
 async fn advance_test_clock(

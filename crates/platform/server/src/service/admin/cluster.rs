@@ -54,7 +54,7 @@ impl Service {
             format!("not all initial members have confirmed that they are empty{reasons}"),
             "start all nodes of `cluster.members`, and repeat the request",
         );
-        // The last confirmation may be on its way.
+        // The last confirmation may be in flight.
         error.with_applied(WasApplied::Unknown)
     }
 
@@ -168,7 +168,7 @@ impl Service {
         Ok(LeadershipTransferred { leader: api_id(leader) })
     }
 
-    /// Lets log time follow the wall clocks after they have leapt ahead.
+    /// Lets log time follow the wall clocks after they have jumped ahead.
     pub(crate) async fn confirm_time(
         &self,
         context: &RequestContext,

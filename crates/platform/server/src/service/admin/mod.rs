@@ -43,7 +43,7 @@ const METRICS_TIMEOUT: Duration = Duration::from_secs(1);
 
 impl Service {
     /// Takes a backup that covers every write acknowledged before the call. Returns its size in
-    /// bytes and its chunks, which are read as the client takes them.
+    /// bytes and its chunks, which are read as the client consumes them.
     pub(crate) async fn backup(
         &self,
         context: &RequestContext,
@@ -134,7 +134,7 @@ impl Service {
         self.telemetry.page(|machine| context.may_monitor(machine)).map_err(ApiError::internal)
     }
 
-    /// If the scrape stops waiting for the disk, the next one gets the result.
+    /// If the scrape stops waiting for the disk, the next one receives the result.
     async fn update_machine_metrics(&self, context: &RequestContext) -> Result<()> {
         let permit = self.shares.scrapes.acquire(context.client.clone()).await;
         // The rest of the log may still pause or resume the cluster.

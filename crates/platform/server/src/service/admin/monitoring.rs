@@ -1,5 +1,5 @@
 //! The recent elections, the metrics of the last hour, and the findings of `quorate doctor`
-//! (ADR 65).
+//! (ADR 23).
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -61,7 +61,7 @@ impl Service {
         if by_term.is_empty() && statuses.len() == 1 && reports.len() > 1 {
             return Err(ApiError::new(
                 ProblemCode::NotReady,
-                "this node has not heard of the elections yet, because it reaches no other member",
+                "this node has no election history yet, because it reaches no other member",
                 "start the other nodes, or try a node that has been running longer",
             ));
         }

@@ -30,7 +30,7 @@ impl Service {
         })
     }
 
-    /// Says how people sign in. Anyone may ask.
+    /// Returns the sign-in settings. It needs no credentials.
     pub(crate) async fn get_sign_in_settings(&self) -> Result<SignIn> {
         let Some(provider) = &self.auth.oidc else { return Ok(SignIn { oidc: None }) };
         Ok(SignIn { oidc: Some(provider.client().await?) })

@@ -95,7 +95,7 @@ pub(super) fn node_storage(status: &StorageStatus) -> Option<NodeStorage> {
         hash: verification.hash.map(|hash| format!("{hash:016x}")),
         error: verification.error,
     });
-    // Once little room is left, a rough estimate is better than none.
+    // Once little disk space is left, a rough estimate is better than none.
     let is_tight = status.available_bytes / 2 < status.reserved_bytes;
     let is_reliable = is_tight || status.trend_period >= MIN_TREND_PERIOD;
     (status.total_bytes > 0).then(|| NodeStorage {

@@ -1,5 +1,5 @@
-//! The machines that are suspended by an operator or after a panic (ADR 92), and the pause of a
-//! restored cluster (ADR 107).
+//! The machines that are suspended by an operator or after a panic (ADR 11), and the pause of a
+//! restored cluster (ADR 21).
 
 use quorate_api::access::Role;
 use quorate_api::cluster::{ClusterResumed, PauseStatus, ReplayProgress};

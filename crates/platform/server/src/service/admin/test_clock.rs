@@ -1,4 +1,4 @@
-//! Starts, reads and advances the test clock (ADR 118). No request can start it.
+//! Starts, reads and advances the test clock (ADR 26). No request can start it.
 
 use std::time::{Duration, UNIX_EPOCH};
 
@@ -11,8 +11,8 @@ use tokio::time::{Instant, sleep, timeout_at};
 use crate::error::{ApiError, Result};
 use crate::service::{Consistency, Read, RequestContext, Service};
 
-/// How long one request advances the clock. The caller then learns what holds it up, and decides
-/// whether to go on.
+/// How long one request advances the clock. The caller then learns what blocks it, and decides
+/// whether to continue.
 const MAX_ADVANCE_TIME: Duration = Duration::from_millis(500);
 const RETRY_PAUSE: Duration = Duration::from_millis(20);
 
@@ -42,7 +42,7 @@ impl Service {
         AdvanceTestClock { to_ms, wait_for_tasks }: AdvanceTestClock,
     ) -> Result<TestClockStatus> {
         self.authorize(context, Role::Operator)?;
-        // With a request id, every step would get the cached reply of the first.
+        // With a request id, every step would receive the cached reply of the first.
         let mut context = context.clone();
         context.write.request_id = None;
         context.write.age = None;

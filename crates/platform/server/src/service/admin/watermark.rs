@@ -1,4 +1,4 @@
-//! Refuses new work before the disks are full (ADR 85).
+//! Refuses new work before the disks are full (ADR 2).
 //!
 //! Free space differs between nodes, so it must not decide anything inside `apply`. The leader
 //! watches it instead, and sets a flag through the log.
@@ -35,7 +35,7 @@ async fn watch_disks(service: &Service) -> Infallible {
             {
                 log_change(is_reached);
             }
-            // Deleted data stays in the files for a while, but now its space is needed at once.
+            // Deleted data stays in the files for a while, but now its space is needed immediately.
             let before = *compacted_usage.get_or_insert(usage);
             let has_shrunk =
                 usage.used_bytes < before.used_bytes || usage.feed_bytes < before.feed_bytes;
@@ -77,6 +77,6 @@ fn log_change(is_reached: bool) {
     if is_reached {
         tracing::warn!("the disks are almost full, so the cluster refuses new instances");
     } else {
-        tracing::info!("the disks have room again, so the cluster accepts new instances");
+        tracing::info!("the disks have free space again, so the cluster accepts new instances");
     }
 }

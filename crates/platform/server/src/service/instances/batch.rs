@@ -2,14 +2,14 @@
 //! for each, in order.
 //!
 //! Consecutive lines go to the node as a *group*, which is one log entry and so keeps its order.
-//! Many groups are in flight at once, and a leader change may reorder them. A line therefore waits
-//! while another group holds a line of its instance. If that group gets no outcome, the line is
-//! refused, because it would otherwise overtake the retry.
+//! Many groups are in flight concurrently, and a leader change may reorder them. A line therefore
+//! waits while another group holds a line of its instance. If that group receives no outcome, the
+//! line is refused, because it would otherwise overtake the retry.
 //!
 //! An entry has one actor, one trace and one age, so a line that differs in them starts a new group.
 //!
 //! An entry has a budget of work, so only the first lines of an expensive group may be applied. The
-//! others wait again, and go into a new group (ADR 71).
+//! others wait again, and go into a new group (ADR 8).
 
 use std::collections::VecDeque;
 use std::hash::BuildHasher;
@@ -44,8 +44,8 @@ const MAX_OPEN_LINES: usize = 4_096;
 const MAX_CHUNK_LEN: usize = 2 * MAX_GROUP_LEN;
 /// The maximum size of a group with more than one line.
 const MAX_GROUP_BYTES: usize = 128 << 10;
-/// How long an interrupted batch waits for its proposals in flight. They usually commit at once,
-/// which spares the client an unknown outcome.
+/// How long an interrupted batch waits for its proposals in flight. They usually commit
+/// immediately, which spares the client an unknown outcome.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// One line of a batch, as the handler has decoded it.
@@ -413,7 +413,7 @@ impl Batch {
                 pipeline.waiting.sort_by_key(|line| line.number);
             }
             Some(Err(failure)) => {
-                // A line that is too large is rejected for good, and is alone in its group.
+                // A line that is too large is rejected permanently, and is alone in its group.
                 if !matches!(failure, Failure::Propose(ProposeError::TooLarge { .. })) {
                     pipeline.failed.extend(lines.iter().map(|line| line.instance));
                 }

@@ -28,7 +28,7 @@ impl Service {
         Ok(read.await?.map(|list| ChildList { cursor: cursors.encode(list.cursor), ..list }))
     }
 
-    /// Lets a child run on without its parent, which takes that as the child's failure.
+    /// Detaches a child, which keeps running. Its parent treats it as failed.
     pub(crate) async fn abandon(
         &self,
         context: &RequestContext,

@@ -43,7 +43,7 @@ impl Service {
     }
 
     /// Verifies and proposes a signed text. Only the state machine checks its expiry, so a retry of
-    /// an applied proposal gets the original response even after the proposal has expired.
+    /// an applied proposal receives the original response even after the proposal has expired.
     pub(crate) async fn propose_signed(
         &self,
         context: &RequestContext,

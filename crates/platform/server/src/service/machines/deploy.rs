@@ -245,8 +245,8 @@ fn without_plan(definition: &Definition) -> DeployedMachine {
     }
 }
 
-/// The command of a rollback depends on the latest versions, so it differs if the request is retried
-/// after another deployment. The usual advice to take a new key would undo that deployment.
+/// The command of a rollback depends on the latest versions, so it differs if the request is
+/// retried after another deployment. The usual advice to use a new key would undo that deployment.
 fn explain_rollback(error: ApiError) -> ApiError {
     if error.code() != ProblemCode::IdempotencyConflict {
         return error;
@@ -309,12 +309,13 @@ fn too_expensive() -> ApiError {
     ApiError::new(
         ProblemCode::LimitReached,
         "compiling the definitions, or checking them against the versions in use, takes too much work",
-        "apply fewer at once, or migrate old instances; `force` accepts an incomplete check",
+        "apply fewer at a time, or migrate old instances; `force` accepts an incomplete check",
     )
 }
 
 fn incompatible(breaks: &[DeploymentFinding]) -> ApiError {
-    let detail = "nothing was applied, because the definitions do not fit the versions in use";
+    let detail =
+        "nothing was applied, because the definitions are incompatible with the versions in use";
     let mut error = match breaks.first() {
         Some(first) => {
             ApiError::refused(format!("{detail}: {}", first.message), first.hint.clone())

@@ -8,9 +8,9 @@ use quorate_machine::{Definition, View};
 use crate::error::{ApiError, Result};
 use crate::service::{RequestContext, Service};
 
-/// The most machines that take part in a simulation beside the simulated one.
+/// The maximum number of machines that take part in a simulation beside the simulated one.
 const MAX_SIMULATED_MACHINES: usize = 32;
-/// The most versions that the refusal of a deletion names.
+/// The maximum number of versions that the refusal of a deletion names.
 const MAX_NAMED_DEPENDENTS: usize = 10;
 
 impl Service {

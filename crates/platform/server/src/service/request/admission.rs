@@ -1,8 +1,8 @@
 //! Admits proposals by the time that they will take, before they enter the log.
 //!
-//! The log is one queue for all clients, and nothing in it can be overtaken. So each client may have
-//! only about [`WINDOW`] of work in it. Its further proposals wait here, in order, and delay nobody
-//! else. If one waits for too long, it is refused as `overloaded`.
+//! The log is one queue for all clients, and nothing in it can be overtaken. So each client may
+//! have only about [`WINDOW`] of work in it. Its further proposals wait here, in order, and delay
+//! no other client. If one waits for too long, it is refused as `overloaded`.
 //!
 //! The time of a proposal is estimated for the two stages that can fall behind:
 //!
@@ -252,6 +252,7 @@ mod tests {
         std::iter::from_fn(|| admit(admission, principal, load).now_or_never()).collect()
     }
 
+    /// Threat: a client uses more than its share of apply time.
     #[test]
     fn expensive_commands_wait_in_order_and_do_not_delay_other_clients() {
         let admission = Arc::new(Admission::default());

@@ -75,7 +75,7 @@ pub(crate) struct Page {
 
 impl Service {
     /// Runs `query` on the state, with the consistency and the timeout of the request. The query
-    /// also gets the current time in milliseconds since the Unix epoch.
+    /// also receives the current time in milliseconds since the Unix epoch.
     ///
     /// It runs on the thread that applies commands, so it must be quick and not read the disk.
     pub(in crate::service) async fn read<T: Send + 'static>(
@@ -178,7 +178,8 @@ impl Service {
     }
 
     /// Like [`Service::read`], for an expensive query. Only a few of these run at a time, so that
-    /// they cannot starve writes and small reads. It gets the time of the test clock, if there is one.
+    /// they cannot starve writes and small reads. It receives the time of the test clock, if there
+    /// is one.
     pub(in crate::service) async fn scan<T: Send + 'static>(
         &self,
         context: &RequestContext,
@@ -193,7 +194,8 @@ impl Service {
         Ok(Read { value: query::run(permit, move || query(&view, now_ms)).await?, headers })
     }
 
-    /// Takes a permit. If that means waiting, the request counts as waiting and can be interrupted.
+    /// Acquires a permit. If that means waiting, the request counts as waiting and can be
+    /// interrupted.
     pub(in crate::service) async fn acquire(
         &self,
         context: &RequestContext,
@@ -209,7 +211,8 @@ impl Service {
     }
 }
 
-/// Counts the bytes of the results in a response, so that many large ones are not built at once.
+/// Counts the bytes of the results in a response, so that many large ones are not built
+/// concurrently.
 pub(in crate::service) struct ResponseSize {
     free_bytes: usize,
 }

@@ -23,7 +23,7 @@ const TIMEOUT_SLACK: Duration = Duration::from_millis(500);
 /// How long to wait for the suggestions in a rejection.
 const DESCRIBE_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// A longer wait could make a new key so old that the cluster takes it for an evicted one.
+/// A longer wait could make a new key so old that the cluster mistakes it for an evicted one.
 const MAX_KEY_DELAY: Duration = Duration::from_secs(2);
 /// How long a proposal may wait for its client's earlier ones. It is half of the node's timeout.
 const MAX_ADMISSION_DELAY: Duration = Duration::from_secs(5);
@@ -149,7 +149,7 @@ impl Service {
         self.interpret(self.propose_and_wait(options, command).await).await
     }
 
-    /// Validates and proposes a command whose response has no place for a rejection.
+    /// Validates and proposes a command whose response cannot carry a rejection.
     pub(in crate::service) async fn execute_admin(
         &self,
         context: &RequestContext,
@@ -189,7 +189,7 @@ impl Service {
         with_timeout(timeout, submitted.result()).await.unwrap_or(Err(ProposeError::TimedOut))
     }
 
-    /// Holds back a caller that uses idempotency keys faster than the cluster can keep them.
+    /// Throttles a caller that uses idempotency keys faster than the cluster can keep them.
     pub(in crate::service) async fn pace_keys(
         &self,
         options: &WriteOptions,
@@ -389,6 +389,8 @@ mod tests {
     }
 
     /// Otherwise a client could fill the log by disconnecting.
+    ///
+    /// Threat: a client uses more than its share of apply time.
     #[tokio::test]
     async fn an_abandoned_proposal_fills_its_clients_window_until_it_is_applied() {
         let cluster = Cluster::one().await;

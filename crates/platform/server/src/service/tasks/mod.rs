@@ -1,4 +1,4 @@
-//! The operations on tasks (ADR 78). The rules of leases, retries and limits are all in the state
+//! The operations on tasks (ADR 18). The rules of leases, retries and limits are all in the state
 //! machine. The server adds what must stay out of the log: waiting, inputs, and who has polled.
 //!
 //! - `poll`: polls and reports
@@ -61,7 +61,7 @@ impl Tasks {
     }
 }
 
-/// Why a call has no result. Having both reasons in one type lets `?` pass on either.
+/// Why a call has no result. Having both reasons in one type lets `?` propagate either.
 enum Failure {
     Rejected(Box<Rejection>),
     Error(ApiError),
@@ -74,7 +74,8 @@ impl From<Rejection> for Failure {
 }
 
 impl From<ApiError> for Failure {
-    /// An unknown name gets the same response, whether a read or the state machine has noticed it.
+    /// An unknown name receives the same response, whether a read or the state machine has noticed
+    /// it.
     fn from(error: ApiError) -> Failure {
         let code = if error.code() == ProblemCode::MachineNotFound {
             RejectionCode::MachineNotFound

@@ -2,7 +2,8 @@
 //!
 //! The reply to a poll has only leases, because every node keeps replies for retries. Reading the
 //! inputs afterwards would cost a busy worker several changes of thread for each job. So a poll
-//! subscribes to its request id, and gets its tasks in the moment in which its entry is applied.
+//! subscribes to its request id, and receives its tasks in the moment in which its entry is
+//! applied.
 
 use std::collections::HashMap;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -57,7 +58,7 @@ impl StateObserver for TaskObserver {
     fn applied(&self, view: &View, context: &Context, reply: &Reply) {
         let Reply::Task(TaskReply::Polled { leases, .. }) = reply else { return };
         let subscribers = context.request_id.as_ref().and_then(|id| self.polls().remove(id));
-        // Only one subscriber gets the tasks, so that retries cannot multiply the work on this
+        // Only one subscriber receives the tasks, so that retries cannot multiply the work on this
         // thread. The others see their channel close, as after an error, and read for themselves.
         let Some(Subscriber { machine, tasks }) = subscribers.unwrap_or_default().pop() else {
             return;

@@ -1,8 +1,8 @@
 //! Polls and reports.
 //!
-//! A poll proposes at most once, under the caller's own request id. With reports it does so at
-//! once. Without, it first waits outside the log until a task can start, or until it turns out to
-//! be the retry of a poll that has been applied.
+//! A poll proposes at most once, under the caller's own request id. With reports it does so
+//! immediately. Without, it first waits outside the log until a task can start, or until it turns
+//! out to be the retry of a poll that has been applied.
 
 use std::time::Duration;
 
@@ -37,12 +37,13 @@ const MAX_INPUT_BYTES: usize = 4 << 20;
 const TASK_BYTES: usize = 512;
 /// The parser reads 127 levels, and in a request body an output starts at the fourth.
 const MAX_JSON_DEPTH: usize = 124;
-/// Workers send unprocessed reports again at once, so an answer without any progress is delayed.
+/// Workers send unprocessed reports again immediately, so an answer without any progress is
+/// delayed.
 const UNPROCESSED_PAUSE: Duration = Duration::from_millis(250);
 
 /// How the wait of a poll has ended.
 enum Waited<'a> {
-    /// The poll should propose. If it has a place among the waiters, it must keep it until then.
+    /// The poll should propose. If it has a slot among the waiters, it must keep it until then.
     Ready(Option<QueuedPoll<'a>>),
     TimedOut,
 }
@@ -130,7 +131,7 @@ impl Service {
             // A waiter that has lost its task to another node reads anyway. That makes this node
             // catch up, so that it does not wake the next waiter for the same task.
             _ if leases.is_empty() && place.is_none() => Vec::new(),
-            // `Yes` would tell the client not to retry, but only a retry gets it the tasks.
+            // `Yes` would tell the client not to retry, but only a retry returns the tasks.
             _ => Box::pin(self.read_leased(context, machine, leases))
                 .await
                 .map_err(|error| error.with_applied(WasApplied::Unknown))?,
@@ -232,7 +233,7 @@ impl Service {
             return Err(ApiError::unexpected_reply().into());
         };
         let mut results: Vec<ReportResult> = results.into_iter().map(Into::into).collect();
-        // A full entry still takes its first report, so the instances of these are busy.
+        // A full entry still accepts its first report, so the instances of these are busy.
         let is_stalled =
             !results.is_empty() && results.iter().all(|it| it.result == ReportStatus::Unprocessed);
         if is_stalled && leases.is_empty() {

@@ -32,7 +32,7 @@ const MAX_PAUSE: Duration = Duration::from_millis(100);
 /// Tokio's timers cannot measure a shorter pause, which would therefore delay a lone caller.
 const MIN_PAUSE: Duration = Duration::from_millis(1);
 /// A poll whose key is not next yields for a random time up to this. An idle follower learns of a
-/// free place with the next heartbeat, so the waiters of the leader would otherwise get them all.
+/// free slot with the next heartbeat, so the waiters of the leader would otherwise get them all.
 const MAX_YIELD_MS: u64 = 100;
 
 /// What a request waits for.
@@ -66,7 +66,7 @@ struct Waiter {
     is_parked: bool,
 }
 
-/// A request's place among the waiters. Dropping it ends the wait and the claim.
+/// A request's slot among the waiters. Dropping it ends the wait and the claim.
 pub(super) struct QueuedPoll<'a> {
     tasks: &'a Tasks,
     machine: String,
@@ -92,9 +92,9 @@ enum Verdict {
     Claimed,
 }
 
-/// The most tasks that a poll for these names and this key can get. Most workers of a machine ask
-/// for the same, and one lookup in a round then answers them all. The flag says whether the worker
-/// may take a suspect.
+/// The maximum number of tasks that a poll for these names and this key can get. Most workers of a
+/// machine ask for the same, and one lookup in a round then answers them all. The flag says whether
+/// the worker may lease a suspect.
 type Supply = HashMap<(Vec<String>, Option<String>, bool), u32>;
 
 impl Want {
@@ -263,8 +263,8 @@ impl Round {
         Ok(if is_left { Verdict::Wake } else { Verdict::Claimed })
     }
 
-    /// The most tasks with the names of `request`, and with `key` if there is one, that the woken
-    /// polls may lease.
+    /// The maximum number of tasks with the names of `request`, and with `key` if there is one,
+    /// that the woken polls may lease.
     fn claimed(&self, request: &LeaseRequest, key: Option<&str>) -> u32 {
         let mut claimed: u32 = 0;
         for want in &self.woken {

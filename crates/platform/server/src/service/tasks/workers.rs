@@ -213,8 +213,8 @@ impl Service {
     }
 }
 
-/// Encodes as many workers as fit, as a sequence of JSON objects. The kinds of workers take turns,
-/// so that a large fleet does not make another queue seem to have none.
+/// Encodes as many workers as fit, as a sequence of JSON objects. The kinds of workers are picked
+/// round-robin, so that a large fleet does not make another queue seem to have none.
 fn encode(workers: &[WorkerInfo], max_bytes: usize) -> Vec<u8> {
     let mut counts = BTreeMap::new();
     let mut turns = BTreeMap::<usize, Vec<&WorkerInfo>>::new();

@@ -5,6 +5,7 @@ use tokio::task::JoinSet;
 use crate::tests::support::h2::JSON;
 use crate::tests::support::{Cluster, HOUR, INSTANCES, bounded};
 
+/// Threat: an unauthenticated client makes a node buffer large request bodies.
 #[tokio::test]
 async fn a_request_without_credentials_is_refused_before_its_body_arrives() {
     let secure = Cluster::secure(|config| config.timeouts.body = HOUR).await;
@@ -16,6 +17,7 @@ async fn a_request_without_credentials_is_refused_before_its_body_arrives() {
     }
 }
 
+/// Threat: an unauthenticated client makes a node buffer large request bodies.
 #[tokio::test]
 async fn probes_need_no_credentials_and_accept_only_small_requests() {
     let secure = Cluster::secure(|config| config.timeouts.body = HOUR).await;
@@ -27,6 +29,8 @@ async fn probes_need_no_credentials_and_accept_only_small_requests() {
 
 /// Regression test: 2,500 connections with 250 streams each made a node hold gigabytes, without any
 /// credentials.
+///
+/// Threat: an unauthenticated client fills a node's memory with the headers of HTTP/2 streams.
 #[tokio::test]
 async fn anonymous_clients_with_too_many_streams_are_disconnected() {
     let secure = Cluster::secure(|config| config.timeouts.body = HOUR).await;

@@ -7,6 +7,7 @@ use tokio::task::JoinSet;
 use crate::tests::support::h2::JSON;
 use crate::tests::support::{Cluster, HOUR, INSTANCES, MAIL, bounded};
 
+/// Threat: a client locks others out with silent connections.
 #[tokio::test]
 async fn silent_connections_lock_nobody_out() {
     let cluster = Cluster::one_with(|config| {
@@ -21,6 +22,7 @@ async fn silent_connections_lock_nobody_out() {
     assert_eq!(cluster.post(INSTANCES, "{}").await.0, 201);
 }
 
+/// Threat: an unauthenticated attacker locks clients out by holding connections open.
 #[tokio::test]
 async fn busy_anonymous_clients_displace_only_each_other() {
     let secure = Cluster::secure(|config| {
@@ -43,6 +45,7 @@ async fn busy_anonymous_clients_displace_only_each_other() {
     assert_eq!(ann.get("/v1/access").status().await, 200, "her idle connection is still open");
 }
 
+/// Threat: one principal uses all connections.
 #[tokio::test]
 async fn a_principal_with_all_connections_yields_one_to_another() {
     let secure = Cluster::secure(|config| config.limits.max_connections = 8).await;
@@ -62,6 +65,7 @@ async fn a_principal_with_all_connections_yields_one_to_another() {
     );
 }
 
+/// Threat: one principal uses all memory for requests.
 #[tokio::test]
 async fn a_principal_with_many_connections_leaves_memory_for_another() {
     let secure = Cluster::secure(|config| {

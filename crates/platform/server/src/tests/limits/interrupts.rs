@@ -78,6 +78,7 @@ async fn a_node_that_stops_ends_all_requests() {
     all_end_with("stopping", all).await;
 }
 
+/// Threat: a client keeps a stream or a waiting request open after its revocation.
 #[tokio::test]
 async fn a_revocation_ends_all_requests_of_the_principal_and_no_others() {
     let secure = Cluster::secure(|_| ()).await;
@@ -133,6 +134,7 @@ async fn an_election_does_not_end_a_watch() {
     assert!(seen.contains("later") || opened.elapsed() >= Duration::from_secs(5), "{seen}");
 }
 
+/// Threat: a client outlasts its revocation by reading slowly.
 #[tokio::test]
 async fn a_stalled_reader_gets_nothing_new_after_its_revocation() {
     let secure = Cluster::secure(|config| config.timeouts.response = HOUR).await;

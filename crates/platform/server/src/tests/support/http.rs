@@ -50,7 +50,7 @@ impl Cluster {
         self.check(post(path, body)).await
     }
 
-    /// Checks that a request gets an error or a rejection, and returns that.
+    /// Checks that a request receives an error or a rejection, and returns that.
     pub(crate) async fn fails(&self, ask: TestRequest, status: u16, code: &str) -> Value {
         let (actual, body) = self.check(ask.clone()).await;
         assert_eq!((actual, body["code"].as_str()), (status, Some(code)), "{ask:?}: {body}");

@@ -228,7 +228,7 @@ impl Goal {
         for state in &self.states {
             if !view.may_rest(machine, version, state)? {
                 let detail = format!(
-                    "{machine}/{id} cannot come to rest in state {state:?}: from version {version} on, \
+                    "{machine}/{id} cannot stay in state {state:?}: from version {version} on, \
                      that state is missing, or always left immediately"
                 );
                 let hint = "wait for the state that follows or replaces it";

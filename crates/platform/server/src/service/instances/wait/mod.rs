@@ -65,10 +65,10 @@ pub(crate) struct WaitSet {
     context: RequestContext,
     pub(crate) interrupt: Interrupt,
     deadline: Instant,
-    /// Whether a wait goes on catching up after the deadline. Only a wait that has the request to itself
-    /// may, because the client cannot send the others again until the request ends.
+    /// Whether a wait continues catching up after the deadline. Only a wait that has the request to
+    /// itself may, because the client cannot send the others again until the request ends.
     may_overrun: bool,
-    /// The waits that have to catch up. They take turns.
+    /// The waits that have to catch up. They are served round-robin.
     behind: VecDeque<(Wait, Since)>,
     /// No list is empty.
     live: HashMap<Topic, Vec<LiveWait>>,

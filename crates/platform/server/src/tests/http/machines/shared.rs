@@ -159,7 +159,7 @@ async fn a_wait_from_an_etag_begins_with_that_write() {
     }
 }
 
-/// The changes come faster than the queue of the request can take them.
+/// The changes come faster than the queue of the request can accept them.
 #[tokio::test]
 async fn a_thousand_waits_miss_no_state() {
     let all = |fields: Value| (0..1_000).map(move |id| note(&id.to_string(), fields.clone()));

@@ -1,5 +1,5 @@
-//! Invalid, large and slow bodies. Each gets an error response with a hint, and the server keeps
-//! running.
+//! Invalid, large and slow bodies. Each receives an error response with a hint, and the server
+//! keeps running.
 
 use std::time::Duration;
 
@@ -43,6 +43,7 @@ async fn malformed_json_is_reported_with_line_and_column() {
     assert_eq!(count["total"], 0, "nothing was created");
 }
 
+/// Threat: a client crashes a node with an oversized request.
 #[tokio::test]
 async fn a_huge_body_is_refused_before_it_is_read() {
     let cluster = Cluster::one_with(|config| config.limits.max_body_bytes = 4096).await;
@@ -114,6 +115,8 @@ async fn begin_body(cluster: &Cluster, length: usize) -> TcpStream {
 
 /// Regression test: 128 requests that announced a body and sent no bytes blocked all writes of a
 /// node.
+///
+/// Threat: a client blocks other clients' writes with slow requests.
 #[tokio::test]
 async fn announced_bodies_take_no_memory_and_block_no_write() {
     let cluster = Cluster::one().await;

@@ -22,6 +22,8 @@ async fn the_index_lists_exactly_the_existing_routes() {
 /// Regression test: a web page of another origin could change the cluster. Routes that write must
 /// refuse each content type that a browser sends without a CORS preflight, and a missing content
 /// type.
+///
+/// Threat: cross-site request forgery (CSRF).
 #[tokio::test]
 async fn write_routes_reject_cross_site_requests() {
     let cluster = Cluster::one().await;
@@ -51,6 +53,8 @@ async fn write_routes_reject_cross_site_requests() {
 
 /// Regression test: every `Host` was accepted, so a web page could read every response with DNS
 /// rebinding.
+///
+/// Threat: DNS rebinding.
 #[tokio::test]
 async fn every_route_rejects_an_unknown_host() {
     let cluster =

@@ -18,10 +18,6 @@ pub(crate) fn check(root: &Path) -> Result<Vec<String>> {
 
     let mut problems = Vec::new();
     for file in files.iter().filter(|file| has_extension(file, "md")) {
-        // A decision record describes the code as it was.
-        if file.starts_with("docs/adr") {
-            continue;
-        }
         let text = read(&root.join(file))?;
         for (event, span) in Parser::new_ext(&text, Options::ENABLE_TABLES).into_offset_iter() {
             let problem = if let Event::Code(code) = event {
@@ -156,7 +152,6 @@ mod tests {
         for (path, text) in [
             ("README.md", readme),
             ("main.rs", "/// let a = 1;\nfn main() {\n    one();\n\n    two();\n}\n"),
-            ("docs/adr/0001-old.md", "`crates/removed/src/lib.rs`"),
             (
                 "crates/engine/raft/src/log.rs",
                 "fn append_all() {} fn an_empty_log_has_no_entries() {}",

@@ -74,12 +74,13 @@ impl<'a> Site<'a> {
 
     fn convert_chapters(&mut self, items: &mut [Value]) -> Result<()> {
         for item in items.iter_mut().filter_map(|item| item.get_mut("Chapter")) {
-            let path = item["path"].as_str().context("a chapter has no file")?;
+            self.convert_chapters(item["sub_items"].as_array_mut().context("invalid chapter")?)?;
+            // A chapter without a file is only a heading in the table of contents.
+            let Some(path) = item["path"].as_str() else { continue };
             let file = normalize(&Path::new("docs").join(path))?;
             let mut page = self.page(&file, item["content"].as_str().unwrap_or_default())?;
-            let children = item["sub_items"].as_array_mut().context("invalid chapter")?;
-            self.convert_chapters(children)?;
             if file == Path::new(DECISIONS) {
+                let children = item["sub_items"].as_array_mut().context("invalid chapter")?;
                 page += &self.add_decisions(children)?;
             }
             item["content"] = page.into();

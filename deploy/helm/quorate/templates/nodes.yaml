@@ -1,6 +1,6 @@
 {{- /*
 Each node has a StatefulSet of its own, because the pods of one StatefulSet all mount the same
-Secrets, and could then read each other's keys (ADR 88).
+Secrets, and could then read each other's keys (ADR 27).
 */}}
 {{- include "quorate.checkValues" . }}
 {{- $name := include "quorate.name" . }}

@@ -61,7 +61,7 @@ fn follow_the_worker_tutorial(language: &str, dir: &Path, tools: &Path) {
     command.args(["-c", &format!("exec {start}")]).current_dir(dir);
     command.env("PATH", path).env("QUORATE_ENDPOINTS", &dev.endpoints);
     let _worker = Daemon::spawn(&mut command).expect("a shell runs");
-    // A reader sees the worker's warning before going on.
+    // A reader sees the worker's warning before continuing.
     let failed = || dev.run(&["task", "list", "jobs", "--status", "failed"]);
     eventually(failed, |run| run.stdout.contains("empty"));
     run(after, dir, &dev.endpoints);
@@ -98,6 +98,7 @@ fn scripts_that_need_only_the_cli_work() {
     let sh = |script: &str| shell(&format!("set -e\n{script}"), dir.path(), &dev.endpoints);
     for name in [
         "reference/machines.md",
+        "reference/deployments.md",
         "guides/backups.md",
         "guides/tracing.md",
         "guides/operations.md",

@@ -19,10 +19,11 @@ fn documented_definitions_have_no_errors_or_warnings() {
     for name in [
         "machines.md",
         "statecharts.md",
+        "deployments.md",
         "invocations.md",
         "tasks.md",
-        "children.md",
-        "messages.md",
+        "../guides/children.md",
+        "../guides/messages.md",
         "streams.md",
     ] {
         let mut definitions = 0;

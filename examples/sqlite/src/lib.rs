@@ -1,4 +1,4 @@
-//! A bank whose accounts are in a replicated SQLite database. `docs/library/database.md` explains it.
+//! A bank whose accounts are in a replicated SQLite database. See `docs/library/database.md`.
 
 use std::io::{self, BufRead, BufReader, ErrorKind};
 use std::path::{Path, PathBuf};

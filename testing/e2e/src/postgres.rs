@@ -63,7 +63,7 @@ impl Postgres {
         format!("postgres://postgres@{}/postgres", self.address)
     }
 
-    /// Ends all processes of the server immediately, so that the next start recovers from its log.
+    /// Ends all processes of the server together, so that the next start recovers from its log.
     /// After SIGKILL, the other processes would live on.
     pub fn crash(&mut self) -> Result<()> {
         let Some(daemon) = self.daemon.take() else { return Ok(()) };

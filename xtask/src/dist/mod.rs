@@ -1,7 +1,7 @@
 //! `cargo xtask dist`: builds the packages of a release for this host's platform.
 //!
-//! All packages of the server wrap the same two programs (ADR 27). The modules lay out the files from the
-//! templates in `packaging/`, and leave the formats to each ecosystem's own tool.
+//! All packages of the server wrap the same two programs (ADR 27). The modules lay out the files
+//! from the templates in `packaging/`, and leave the formats to each ecosystem's own tool.
 
 mod archive;
 mod debian;

@@ -27,7 +27,7 @@ import { completion, failure, type Report, release } from "./report.js";
 import { type Handler, PermanentError, Release, TaskError } from "./task.js";
 import type { WorkerOptions } from "./worker.js";
 
-/** After handlers have computed for this long, reports and renewals get to run. */
+/** After handlers have computed for this long, reports and renewals get a turn. */
 const TIME_SLICE_MS = 50;
 /** That turn ends when they have their responses, or after this time. */
 const MAX_PAUSE_MS = 250;

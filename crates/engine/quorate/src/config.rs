@@ -178,8 +178,8 @@ pub struct Config {
     /// changed data more often.
     pub max_unsaved_bytes: u64,
     /// How often the node takes a snapshot or a checkpoint even if little has changed. For an
-    /// in-memory state, the interval is multiplied by the size of the last snapshot, in units of 64
-    /// MiB, rounded up.
+    /// in-memory state, the interval is multiplied by the size of the last snapshot, in units of
+    /// 64 MiB, rounded up.
     ///
     /// Defaults to five minutes. A lower value shortens the replay after a crash. Deleted data
     /// stays in an on-disk store at least until the next checkpoint.

@@ -1,4 +1,5 @@
-//! Bulk jobs (ADR 19). The registry chooses how far each step gets, and the model says what it does.
+//! Bulk jobs (ADR 19). The registry chooses how far each step gets, and the model says what it
+//! does.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

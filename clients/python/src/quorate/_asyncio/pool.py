@@ -87,7 +87,7 @@ class Pool:
     def _reset(self, loop: asyncio.AbstractEventLoop | None) -> None:
         self._loop = loop
         self._idle: list[list[Connection]] = [[] for _ in self.endpoints]
-        #: The number of callers that hold a connection or are opening one.
+        #: The callers that hold a connection or are opening one.
         self.receivers: set[Receiver] = set()
         self.calls = asyncio.Semaphore(_MAX_CALLS)
 

@@ -94,7 +94,7 @@ impl<S: StateMachine> Node<S> {
     ///
     /// A group ends early if the state machine reports that its
     /// [entry is full](StateMachine::is_entry_full), or, with `Digest::Replies`, once the replies
-    /// reach 256 KiB; with other digests, replies beyond 1 MiB become errors. The remaining
+    /// reach 256 KiB; without that digest, replies beyond 1 MiB become errors. The remaining
     /// commands then have the result [`ProposeError::EntryFull`]; submit them again in a new group.
     /// The first command is always applied, so this makes progress.
     ///

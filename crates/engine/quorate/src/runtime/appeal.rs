@@ -1,5 +1,6 @@
 //! A node that was outvoted asks its peers again when it restarts, because they may have been the
-//! faulty ones, and have been rolled back since (ADR 11). It applies nothing until it has the answer.
+//! faulty ones, and have been rolled back since (ADR 11). It applies nothing until it has the
+//! answer.
 
 use std::collections::BTreeMap;
 use std::time::Instant;
@@ -59,7 +60,7 @@ impl EventLoop {
         let index = appeal.index;
         if let Some(digest) = agreed.copied().or(is_over.then_some(appeal.marked)) {
             if agreed.is_none() {
-                tracing::warn!(%index, "no quorum responded: comparing with its earlier digest");
+                tracing::warn!(%index, "no quorum responded: using the earlier quorum's digest");
             }
             self.appeal = None;
             return self.jobs.applier(ApplierJob::ExpectDigest { index, digest });

@@ -152,8 +152,8 @@ pub(super) fn log_event(status: &Status, event: &RaftEvent) {
         RaftEvent::LogTimeOffset { offset_ms, .. } => warn!(
             node,
             offset_ms,
-            "the wall clocks have leapt ahead, and log time ignores the leap; correct the clocks, or \
-             confirm the new time if they are right"
+            "the wall clocks have leapt ahead, and log time ignores the leap; correct the clocks, \
+             or confirm the new time if they are right"
         ),
 
         // The event loop logs this when it closes the connection.

@@ -6,7 +6,7 @@
 //!
 //! A database of the application's own is in a numbered subdirectory, and the highest number counts.
 //! To empty the database, the node moves on to the next number. So the old one need not be closed
-//! before the new one is opened (ADR 9).
+//! before the new one is opened.
 
 use std::fs::{self, File};
 use std::io;

@@ -8,8 +8,9 @@
 //! sharing; Parekh and Gallager, 1993). Every node applies every key, so it does not matter which
 //! node receives a request. The debts are advisory, and not part of the replicated state.
 //!
-//! The table also protects the older keys of quiet principals (ADR 6), which leaves a busy one less than
-//! the bucket assumes. So a principal also waits while its keys are evicted almost too early.
+//! The table also protects the older keys of quiet principals (ADR 6), which leaves a busy one
+//! less than the bucket assumes. So a principal also waits while its keys are evicted almost too
+//! early.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -1,7 +1,7 @@
 //! The snapshots of a state machine that keeps its state on disk (ADR 9). When a peer needs one,
 //! the node pins its newest checkpoint, and releases it once it is unused. Checkpoints and compactions
 //! continue meanwhile, but the pinned files keep their space. A node with a database of its own
-//! writes a temporary snapshot instead of pinning files (ADR 9).
+//! writes a temporary snapshot instead of pinning files.
 
 use quorate_raft::ready;
 use quorate_raft::types::{EntryId, Index};

@@ -395,8 +395,8 @@ impl Checks {
     /// Checks that `voter` votes once per term.
     ///
     /// A rollback that no peer can detect may erase a vote (`docs/reference/cluster.md`), and the
-    /// voter may then grant a late request from the winner of that term. That elects no leader, so
-    /// it is allowed, but only in the terms whose votes the voter can have lost.
+    /// voter may then grant a late request from the winner of that term. That elects no new leader,
+    /// so it is allowed, but only in the terms whose votes the voter can have lost.
     fn on_vote(&mut self, voter: NodeId, term: Term, candidate: NodeId) -> Result<(), Violation> {
         if self.logs.may_have_lost_vote(voter, term) && self.elections.has_won(candidate, term) {
             return Ok(());

@@ -1,5 +1,6 @@
 //! The state directory of a simulated disk. It is wiped, copied and rolled back together with the
 //! files, and shares their faults.
+//!
 //! In most runs it is a model, in which a commit is atomic and durable immediately. In the others,
 //! each state machine has the real store, on a simulated file system of its own (ADR 10).
 

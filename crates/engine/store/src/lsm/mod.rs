@@ -1,5 +1,5 @@
 //! A log-structured merge tree (ADR 10). It has no thread and no clock, and does all I/O through a
-//! [`Disk`], so the simulator can run it (ADR 10).
+//! [`Disk`], so the simulator can run it.
 //!
 //! A commit writes a *run* of sorted files, and then a new manifest that names them. There is no
 //! journal and no memtable, because the Raft log and the table play those roles.

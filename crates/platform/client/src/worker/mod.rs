@@ -218,8 +218,8 @@ impl Worker {
         self
     }
 
-    /// Sets the maximum number of concurrent handlers, across all machines; at least 1. Default:
-    /// 10.
+    /// Sets the maximum number of concurrent handlers, across all machines; at least 1.
+    /// Default: 10.
     pub fn concurrency(mut self, concurrency: usize) -> Self {
         self.concurrency = concurrency;
         self

@@ -20,7 +20,8 @@ use crate::error::{ApiError, Result};
 #[derive(Clone, Debug)]
 pub(crate) struct Caller {
     /// Only the names of nodes and of the clients in their processes contain a space, as in
-    /// `node 3`. Only those of users contain a `#`, as in `https://login.example.com#24400320`.
+    /// `node 3`. Only those of OIDC users contain a `#`, as in
+    /// `https://login.example.com#24400320`.
     pub(crate) name: Arc<str>,
     /// The readable name of a user. It is not unique, and may change.
     pub(crate) display_name: Option<String>,

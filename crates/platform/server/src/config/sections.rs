@@ -247,8 +247,8 @@ pub struct StorageSettings {
     #[serde(with = "Size")]
     pub scrub_rate: u64,
     /// The watermark: the free disk space below which the cluster refuses new instances, so that
-    /// space is left to finish work and to delete. If unset, a tenth of the disk, and at most 4
-    /// GiB.
+    /// space is left to finish work and to delete. If unset, a tenth of the disk, and at most
+    /// 4 GiB.
     #[serde(with = "OptionalSize")]
     pub reserved_space: Option<u64>,
 }

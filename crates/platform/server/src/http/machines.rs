@@ -73,7 +73,7 @@ async fn apply_definitions(
 /// Define a machine
 ///
 /// Applies a deployment that has one definition and no options, so that a file can be sent as it
-/// is. An invalid definition fails with 422 with a list of `errors`.
+/// is. An invalid definition fails with 422 and a list of `errors`.
 #[cfg_attr(feature = "schemas", utoipa::path(
     put, path = "/v1/machines/{machine}", tag = "machines", params(MachinePath, Timeout, WriteHeaders),
     request_body(content((BTreeMap<String, Value> = "application/json"), (String = "application/toml"))),

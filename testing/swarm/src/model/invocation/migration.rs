@@ -1,4 +1,5 @@
-//! What a migration does to runs and their items, and which of them it would repeat or drop (ADR 20).
+//! What a migration does to runs and their items, and which of them it would repeat or drop
+//! (ADR 20).
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

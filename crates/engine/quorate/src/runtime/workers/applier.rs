@@ -265,7 +265,7 @@ impl<S: StateMachine> ApplierWorker<S> {
         if self.applier.poll_digest_met() {
             DivergenceMark::remove(&self.disk).map_err(NodeError::storage)?;
             *self.maintenance.outvoted_at() = None;
-            tracing::info!("this node had diverged, but its state now matches the quorum's");
+            tracing::info!("this node had diverged, but no longer contradicts the quorum");
         }
         Ok(())
     }

@@ -1,7 +1,8 @@
 //! The part of the applier for a state machine with a [`Database`] (ADR 9).
 //!
-//! Its checkpoints are those of ADR 9, but both steps run between two entries: the runtime makes
-//! the file durable, and then the database commits the id of that file as its record.
+//! Its checkpoints are those of a state machine on disk, but both steps run between two entries:
+//! the runtime makes the file durable, and then the database commits the id of that file as its
+//! record.
 
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::path::Path;

@@ -21,8 +21,8 @@ pub(crate) struct CheckArgs {
     /// Treat warnings as errors
     #[arg(long)]
     strict: bool,
-    /// Run these steps of a scenario on the first file, e.g. '{ event = "pay", data.cents = 30 }, {
-    /// skip = "30m" }, { complete = "ship" }'
+    /// Run these steps of a scenario on the first file, e.g.
+    /// '{ event = "pay", data.cents = 30 }, { skip = "30m" }, { complete = "ship" }'
     #[arg(long, value_name = "STEPS")]
     run: Option<String>,
 }

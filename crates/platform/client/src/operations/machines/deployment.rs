@@ -36,7 +36,7 @@ impl ApplyAll {
         self
     }
 
-    /// Only returns the plan. Its `breaks` then do not throw.
+    /// Only returns the plan. Its `breaks` are then not an error.
     pub fn dry_run(mut self) -> Self {
         self.body.dry_run = true;
         self

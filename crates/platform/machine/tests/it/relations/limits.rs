@@ -1,4 +1,5 @@
-//! The queues of limited states, and the work that meets a full state (`docs/guides/state-limits.md`).
+//! The queues of limited states, and the work that meets a full state
+//! (`docs/guides/state-limits.md`).
 
 use quorate_api::incident::WaitReason;
 use quorate_machine::{Command, Import};

@@ -211,8 +211,7 @@ impl Service {
     }
 }
 
-/// Counts the bytes of the results in a response, so that many large ones are not built
-/// concurrently.
+/// Counts the bytes of the results in a response, so that it does not hold many large ones.
 pub(in crate::service) struct ResponseSize {
     free_bytes: usize,
 }

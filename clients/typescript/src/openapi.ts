@@ -667,7 +667,7 @@ export interface paths {
         /**
          * Define a machine
          * @description Applies a deployment that has one definition and no options, so that a file can be sent as it
-         *     is. An invalid definition fails with 422 with a list of `errors`.
+         *     is. An invalid definition fails with 422 and a list of `errors`.
          */
         put: operations["define_machine"];
         post?: never;

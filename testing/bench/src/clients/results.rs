@@ -76,7 +76,7 @@ pub(super) fn bar_chart(comparisons: &[Comparison]) -> Result<String, fmt::Error
 
     let bottom = FIRST_BAR_TOP + ROW_HEIGHT * bars.len();
     let mut svg = format!(
-        r##"<svg xmlns="http://www.w3.org/2000/svg" width="740" height="{}" font-family="sans-serif" font-size="14">
+        r##"<svg xmlns="http://www.w3.org/2000/svg" width="760" height="{}" font-family="sans-serif" font-size="14">
 <rect width="100%" height="100%" fill="white"/>
 <text x="10" y="24" font-weight="bold">Quorate's throughput from one Python process</text>
 <path d="M{AXIS} {} V{bottom}" stroke="#333"/>
@@ -88,20 +88,20 @@ pub(super) fn bar_chart(comparisons: &[Comparison]) -> Result<String, fmt::Error
         let top = FIRST_BAR_TOP + ROW_HEIGHT * index;
         let baseline = top + 16;
         let width = (MAX_BAR_WIDTH * (factor(ratio) - 1.0) / (largest - 1.0)).ceil();
-        let (left, color, verdict) = if ratio >= 1.0 {
-            (AXIS, "#2563eb", "faster")
-        } else {
-            (AXIS - width, "#d9480f", "slower")
+        let left = if ratio >= 1.0 { AXIS } else { AXIS - width };
+        let (color, verdict) = match factor(ratio) {
+            ..1.1 => ("#666", "about the same".to_owned()),
+            factor if ratio > 1.0 => ("#2563eb", format!("{factor:.1}× faster")),
+            factor => ("#d9480f", format!("{factor:.1}× slower")),
         };
         let other = if row.operation == Operation::Saga { "DBOS" } else { "PostgreSQL" };
         writeln!(
             svg,
             r##"<text x="10" y="{baseline}">{} <tspan fill="#666">against {other}</tspan></text>
 <rect x="{left}" y="{top}" width="{width}" height="22" fill="{color}"/>
-<text x="{}" y="{baseline}" fill="{color}" font-weight="bold">{:.1}× {verdict}</text>"##,
+<text x="{}" y="{baseline}" fill="{color}" font-weight="bold">{verdict}</text>"##,
             row.workload(),
             left + width + 6.0,
-            factor(ratio),
         )?;
     }
     Ok(svg + "</svg>\n")

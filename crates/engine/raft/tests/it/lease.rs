@@ -71,12 +71,12 @@ fn s6_4_1_reads_fall_back_to_read_index_when_the_lease_expires() {
     assert!(!is_leased(&mut cluster, 1_000 + LEASE_MS));
     clocks(&mut cluster, 1_200);
     cluster.step(1, Input::ReadIndex { ticket: 1 });
-    assert_eq!(cluster.network.len(), 2, "it waits for a round");
+    assert_eq!(cluster.network.len(), 2, "without a lease, a read starts a heartbeat round");
     cluster.settle();
     assert_eq!(cluster.node(1).reads.last(), Some(&(1, Index(2))));
     assert!(
         is_leased(&mut cluster, 1_200 + LEASE_MS - 1),
-        "the round of a read brings a lease as well"
+        "the heartbeat round of a ReadIndex request renews the lease"
     );
 }
 
@@ -108,9 +108,9 @@ fn s6_4_1_lease_allows_for_clock_drift() {
     let verdict =
         |promise_us, percent| small_config(1).with_lease(promise_us, percent).validate().is_ok();
     assert!(verdict(100_000, 10) && verdict(100_000, 100));
-    assert!(!verdict(100_000, 0), "no two clocks run alike");
+    assert!(!verdict(100_000, 0), "a maximum clock drift of 0 is invalid");
     assert!(!verdict(100_000, 101));
-    assert!(!verdict(1_000, 10), "nothing is left of so short a promise");
+    assert!(!verdict(1_000, 10), "a promise too short to yield a lease is invalid");
     assert!(!verdict(u64::MAX, 10));
 }
 
@@ -129,7 +129,7 @@ fn s6_4_1_a_new_leader_reads_nothing_before_its_no_op_is_committed() {
     cluster.settle();
     assert_eq!(cluster.raft(2).role(), Role::Leader);
     cluster.tick(4);
-    assert!(cluster.raft(2).lease_left_us().is_some(), "its rounds are acknowledged");
+    assert!(cluster.raft(2).lease_left_us().is_some(), "the new leader holds a lease");
     cluster.step(2, Input::ReadIndex { ticket: 1 });
     cluster.settle();
     assert_eq!((cluster.node(2).leased.len(), cluster.node(2).reads.len()), (0, 0));
@@ -149,7 +149,10 @@ fn s6_4_1_promise_forbids_voting_and_campaigning() {
         clocks(&mut cluster, ms);
         cluster.step(2, Input::Tick { elapsed: 50, wall_ms: 0 });
         let campaigns = cluster.node(2).events.contains(&RaftEvent::PreVoteStarted(Term(2)));
-        assert_eq!(campaigns, is_free, "by the election timer at {ms}");
+        assert_eq!(
+            campaigns, is_free,
+            "node 2 starts a pre-vote only after its promise expires; at {ms} ms"
+        );
 
         let mut cluster = led_by_one();
         cluster.step(2, Input::Tick { elapsed: 50, wall_ms: 0 });
@@ -202,7 +205,7 @@ fn s6_4_1_restarted_node_waits_out_a_promise() {
         );
         responses[0].message == Message::VoteResponse { granted: true, wall_ms: 0, steady_ms: 0 }
     };
-    assert!(!ask(&mut cluster), "it does not even know the time");
+    assert!(!ask(&mut cluster), "a restarted node grants no vote before it reads its clock");
     clock(&mut cluster, 2, 5);
     assert!(!ask(&mut cluster));
     assert!(
@@ -261,7 +264,11 @@ fn s6_4_1_stale_timeout_now_does_not_release_later_promises() {
     cluster.network.clear();
     cluster.cuts = [(id(2), id(1))].into();
     cluster.deliver(timeout_now);
-    assert_eq!(cluster.raft(2).role(), Role::Candidate, "it was asked, and knows of nothing newer");
+    assert_eq!(
+        cluster.raft(2).role(),
+        Role::Candidate,
+        "node 2 campaigns, because it cannot tell that the TimeoutNow is stale"
+    );
     cluster.settle();
     assert_eq!(cluster.leaders(), [1]);
     let last = EntryId::new(1, 2);

@@ -182,14 +182,22 @@ fn a_forged_repair_request_commits_nothing() {
     let mut cluster = Cluster::from_terms(&logs);
     let forged = Message::RepairRequest { wanted: vec![], lost_snapshot: Some(EntryId::new(2, 4)) };
     cluster.ask(2, 3, 2, forged.clone());
-    assert_eq!(cluster.raft(3).commit_index(), Index(0), "a follower counts nothing");
+    assert_eq!(
+        cluster.raft(3).commit_index(),
+        Index(0),
+        "a repair request does not advance a follower's commit index"
+    );
     cluster.step(1, Input::Campaign);
     while cluster.raft(1).role() != Role::Leader {
         assert!(cluster.deliver_one());
     }
     cluster.ask(2, 1, 3, forged.clone());
     cluster.ask(2, 1, 3, forged.clone());
-    assert_eq!(cluster.raft(1).commit_index(), Index(0), "two copies of five");
+    assert_eq!(
+        cluster.raft(1).commit_index(),
+        Index(0),
+        "two replicas of five do not commit an entry"
+    );
     cluster.ask(4, 1, 3, forged);
-    assert_eq!(cluster.raft(1).commit_index(), Index(4), "three copies of five");
+    assert_eq!(cluster.raft(1).commit_index(), Index(4), "three replicas of five commit an entry");
 }

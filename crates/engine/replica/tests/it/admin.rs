@@ -100,11 +100,15 @@ fn an_unsent_request_is_retried() {
     driver.turn(vec![ask(1, Some(3))]);
     let sent = requests(&mut driver);
     driver.turn(vec![Input::AdminUnsent { ticket: sent[0].1 }]);
-    assert_eq!(requests(&mut driver), [], "not immediately");
+    assert_eq!(requests(&mut driver), [], "an unsent request is not retried immediately");
     driver.tick(100);
     assert_eq!(requests(&mut driver), sent);
     driver.tick(800);
-    assert_eq!(requests(&mut driver), [], "the leader may have heard of it");
+    assert_eq!(
+        requests(&mut driver),
+        [],
+        "a request that may have reached the leader is not retried"
+    );
     let done = Ok(Some(NodeId::new(3)));
     driver.turn(vec![reply(PEER, sent[0].1, done.clone())]);
     assert_eq!(driver.admin_responses, [(Ticket(1), done)]);
@@ -125,7 +129,7 @@ fn a_request_that_times_out_unsent_was_not_applied() {
         driver.turn(unsent);
         driver.tick(1);
         ticks += 1;
-        assert!(ticks <= 1_000, "it is given up");
+        assert!(ticks <= 1_000, "the request times out within 1,000 ticks");
     }
     assert_eq!(
         driver.admin_responses,
@@ -273,7 +277,7 @@ fn the_leader_rejects_a_joining_node_with_a_low_feature_level() {
         Input::Admin { ticket: Ticket(ticket), request: AdminRequest::Join { change, max_level } }
     };
     let level = driver.replica.status().level;
-    assert_eq!(level, Level::FIRST, "something was applied");
+    assert_eq!(level, Level::FIRST, "the leader starts at the first feature level");
     let too_low = Level { machine: 0, ..level };
     driver.turn(vec![join(1, too_low)]);
     let refusal = AdminRefusal::LevelTooLow { level, max_level: too_low };

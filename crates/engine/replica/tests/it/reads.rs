@@ -89,7 +89,7 @@ fn a_read_that_an_old_leader_refused_goes_to_the_next_one_immediately() {
     driver.turn(vec![Input::Read { ticket: Ticket(1) }]);
     let ticket = questions(&mut driver)[0].1;
     driver.turn(vec![respond(PEER, ticket, ForwardResponse::NotLeader)]);
-    assert_eq!(questions(&mut driver), [], "the same leader would refuse it again");
+    assert_eq!(questions(&mut driver), [], "the read is not resent to the node that rejected it");
     let other = NodeId::new(3);
     let heartbeat = heartbeat(0, 1);
     driver.turn(vec![raft(other, 2, heartbeat)]);

@@ -151,7 +151,7 @@ impl Script {
         for (step, (at_ms, ask, expected)) in script.iter().enumerate() {
             assert_eq!(run.ask(*at_ms, ask), *expected, "step {step}: {ask:?}");
         }
-        assert_eq!(run.applier.state().sum, sum, "what was applied");
+        assert_eq!(run.applier.state().sum, sum, "the state is the sum of the expected commands");
         run
     }
 }
@@ -427,7 +427,11 @@ fn wall_clock_jumps_do_not_affect_key_eviction() {
     let limits = SessionLimits { max_keys_len: 2, ..SessionLimits::default() };
     let mut run = Script::new(limits);
     assert_eq!(run.ask_by(1, 1, &Key("a", 1)), ok(1));
-    assert_eq!(run.ask_by(year_ms, 3_000, &Again("a", 1, 2_999)), ok(1), "a jump forgets nothing");
+    assert_eq!(
+        run.ask_by(year_ms, 3_000, &Again("a", 1, 2_999)),
+        ok(1),
+        "a wall clock jump evicts no key"
+    );
     for (key, at_ms) in [("b", 10_000), ("c", 50_000), ("d", 90_000), ("e", 130_000)] {
         assert!(
             run.ask_by(year_ms, at_ms, &Key(key, 1)).is_ok(),
@@ -517,11 +521,23 @@ fn a_principal_that_floods_the_table_of_keys_harms_only_itself() {
     assert_eq!(
         run.ask(2 * HOUR_MS, &Key("evicted", 1)),
         Err(ProposeError::RequestIdExpired),
-        "exactly once"
+        "a retry with an evicted key is rejected, not applied twice"
     );
-    assert_eq!(run.by(1).ask(2 * HOUR_MS, &Again("old", 1, HOUR_MS)), ok(1), "within its reserve");
-    assert_eq!(run.by(2).ask(2 * HOUR_MS, &Again("late", 1, HOUR_MS)), ok(3), "it has lost no key");
-    assert_eq!(run.by(4).ask(2 * HOUR_MS, &Key("first", 1)), ok(4), "a new principal");
+    assert_eq!(
+        run.by(1).ask(2 * HOUR_MS, &Again("old", 1, HOUR_MS)),
+        ok(1),
+        "a principal within its reserve keeps its key"
+    );
+    assert_eq!(
+        run.by(2).ask(2 * HOUR_MS, &Again("late", 1, HOUR_MS)),
+        ok(3),
+        "a principal that lost no key can still submit a late retry"
+    );
+    assert_eq!(
+        run.by(4).ask(2 * HOUR_MS, &Key("first", 1)),
+        ok(4),
+        "a new principal's key is accepted after the flood"
+    );
 }
 
 #[test]
@@ -547,7 +563,7 @@ fn a_principal_that_has_lost_its_share_gets_no_request_applied_twice() {
     assert_eq!(
         run.ask(3 * HOUR_MS, &retry),
         Err(ProposeError::RequestIdExpired),
-        "also with a new share"
+        "the retry is still rejected after the principal gets a new share"
     );
 }
 
@@ -578,7 +594,7 @@ fn a_principal_that_floods_the_table_of_sessions_harms_only_itself() {
     assert_eq!(
         run.ask(0, &Open(4)),
         Err(ProposeError::RequestIdExpired),
-        "its closed sessions stay closed"
+        "a closed session cannot be reopened"
     );
 }
 

@@ -59,7 +59,7 @@ fn a_changed_state_is_saved_after_an_interval_for_each_64_mib() {
     assert!(!is_taken_after(&mut driver, 299) && is_taken_after(&mut driver, 1));
 
     driver.turn(vec![taken(&driver, 1)]);
-    assert!(!is_taken_after(&mut driver, 1_000), "nothing has changed");
+    assert!(!is_taken_after(&mut driver, 1_000), "an unchanged state triggers no snapshot");
 }
 
 /// Only one snapshot is written at a time; a snapshot that becomes due meanwhile is taken later.
@@ -75,7 +75,7 @@ fn a_snapshot_is_due_in_proportion_to_the_last_one_and_one_at_a_time() {
     assert_eq!(
         asked(&mut driver),
         ["TakeSnapshot { term: t1 }"],
-        "one, although much more has come since"
+        "only one snapshot is in progress at a time"
     );
     let size = 3_000;
     let done = taken(&driver, size);
@@ -83,7 +83,7 @@ fn a_snapshot_is_due_in_proportion_to_the_last_one_and_one_at_a_time() {
     let effects = asked(&mut driver);
     assert!(
         effects.len() == 1 && effects[0].starts_with("Compact"),
-        "far from {size} bytes came since: {effects:?}"
+        "the log is compacted, and no snapshot is due before it grows by {size} bytes: {effects:?}"
     );
     let mut count = 0;
     while driver.snapshots.is_empty() {
@@ -93,7 +93,11 @@ fn a_snapshot_is_due_in_proportion_to_the_last_one_and_one_at_a_time() {
     assert_eq!(asked(&mut driver), ["TakeSnapshot { term: t1 }"]);
     driver.turn(vec![Input::SnapshotFailed]);
     propose_some(&mut driver, 500, 30);
-    assert_eq!(asked(&mut driver), Vec::<String>::new(), "it backs off after a failure");
+    assert_eq!(
+        asked(&mut driver),
+        Vec::<String>::new(),
+        "the node backs off after a failed snapshot"
+    );
     driver.tick(10);
     assert_eq!(asked(&mut driver), ["TakeSnapshot { term: t1 }"]);
     let done = taken(&driver, size);
@@ -104,7 +108,10 @@ fn a_snapshot_is_due_in_proportion_to_the_last_one_and_one_at_a_time() {
         propose_some(&mut driver, 1_000 + count, 1);
         count += 1;
     }
-    assert!((20..60).contains(&count), "as much log as the snapshot is long: {count} commands");
+    assert!(
+        (20..60).contains(&count),
+        "a snapshot is due once the log grows by the last snapshot's size: {count} commands"
+    );
 }
 
 /// The log between the last two snapshots is kept for peers that are a little behind. If a peer
@@ -216,7 +223,11 @@ fn a_fetch_runs_to_completion_and_replaces_the_log() {
         raft(from, term, Message::SnapshotOffer { last, base: last.index })
     };
     driver.turn(vec![offer(PEER, 1, last)]);
-    assert_eq!(wanted(&mut driver), [(2, 0)], "the first chunk says how many there are");
+    assert_eq!(
+        wanted(&mut driver),
+        [(2, 0)],
+        "only chunk 0 is requested until the chunk count is known"
+    );
     driver.turn(vec![chunk(PEER, last, 0), stored(last, 1, 6)]);
     assert_eq!((kept(&mut driver), wanted(&mut driver)), (vec![0], vec![(2, 1), (2, 2), (2, 3)]));
     driver.turn(vec![
@@ -227,27 +238,26 @@ fn a_fetch_runs_to_completion_and_replaces_the_log() {
     assert_eq!(
         (kept(&mut driver), wanted(&mut driver)),
         (vec![], vec![]),
-        "of another node or another snapshot"
+        "a newer offer and chunks from another node or snapshot are ignored during a fetch"
     );
     driver.turn(vec![chunk(PEER, last, 3), chunk(PEER, last, 2), chunk(PEER, last, 2)]);
-    assert_eq!(kept(&mut driver), [], "the first of them is missing");
+    assert_eq!(kept(&mut driver), [], "chunks 2 and 3 are not stored before chunk 1 arrives");
     driver.tick(10);
-    assert_eq!(wanted(&mut driver), [(2, 1)], "the others came");
+    assert_eq!(wanted(&mut driver), [(2, 1)], "only the missing chunk is requested again");
     driver.turn(vec![chunk(PEER, last, 1), stored(last, 4, 6)]);
     assert_eq!((kept(&mut driver), wanted(&mut driver)), (vec![1, 2, 3], vec![(2, 4), (2, 5)]));
     driver.turn(vec![offer(OTHER, 2, EntryId::new(2, 90)), propose(7, None, 3, false)]);
-    assert_eq!(
-        wanted(&mut driver),
-        [],
-        "another node leads now; the old one still has the snapshot"
-    );
+    assert_eq!(wanted(&mut driver), [], "an offer from a new leader does not restart the fetch");
     let tells_leader = |driver: &SingleNode| {
         driver.sent.iter().any(|(to, message)| {
             *to == OTHER && matches!(message, PeerMessage::SnapshotInUse { .. })
         })
     };
     driver.tick(10);
-    assert!(tells_leader(&driver), "so that it keeps the log after it");
+    assert!(
+        tells_leader(&driver),
+        "the node asks the new leader to keep the log after the snapshot"
+    );
     wanted(&mut driver);
     driver.turn(vec![chunk(PEER, last, 4), chunk(PEER, last, 5), stored(last, 6, 6)]);
     let effects = asked(&mut driver);
@@ -268,7 +278,11 @@ fn a_fetch_runs_to_completion_and_replaces_the_log() {
     }]);
     assert_eq!(driver.replica.status().applied_through, Index(50));
     driver.turn(vec![offer(OTHER, 2, EntryId::new(2, 90))]);
-    assert_eq!(wanted(&mut driver), [(3, 0)], "only then another one");
+    assert_eq!(
+        wanted(&mut driver),
+        [(3, 0)],
+        "a new fetch starts once the previous snapshot is applied"
+    );
 }
 
 /// A follower aborts a snapshot transfer if the sending node does not respond, or responds that the
@@ -295,7 +309,7 @@ fn a_fetch_is_abandoned_if_the_source_is_silent_or_lacks_the_snapshot() {
     assert_eq!(
         driver.replica.raft().base(),
         EntryId::ZERO,
-        "the last chunk of one that was given up changes nothing"
+        "the last chunk of an abandoned fetch installs nothing"
     );
 }
 
@@ -337,7 +351,11 @@ fn peers_are_served_at_a_bounded_rate() {
         message: PeerMessage::SnapshotChunkRequest { last, chunk },
     };
     driver.turn((0..20).map(ask).collect());
-    assert_eq!(asked(&mut driver), Vec::<String>::new(), "no tick, no credit");
+    assert_eq!(
+        asked(&mut driver),
+        Vec::<String>::new(),
+        "no chunk is read before a tick grants send credit"
+    );
     let mut chunks = Vec::new();
     let mut ticks = 0;
     while ticks < 60 {
@@ -351,7 +369,7 @@ fn peers_are_served_at_a_bounded_rate() {
                 _ => None,
             })
             .collect();
-        assert!(reads.len() <= 4, "so many are in memory at most");
+        assert!(reads.len() <= 4, "at most four chunks are read at a time");
         let found =
             |chunk| Chunk::Found { name: name(last), chunk, bytes: Bytes::from(vec![0; 5_000]) };
         driver.turn(
@@ -365,7 +383,7 @@ fn peers_are_served_at_a_bounded_rate() {
     assert_eq!(
         chunks.iter().map(|(chunk, _)| *chunk).collect::<Vec<_>>(),
         [0, 1, 2, 3, 4],
-        "the rest is asked for again"
+        "requests beyond max_snapshot_requests_len are dropped"
     );
     assert!(chunks[4].1 - chunks[0].1 >= 20, "20,000 bytes take 20 ticks: {chunks:?}");
     driver.turn(vec![ask(0)]);
@@ -442,12 +460,16 @@ fn all_peers_are_asked_to_keep_the_log_until_the_node_has_caught_up() {
     assert_eq!(
         notified_peers(&mut driver),
         (vec![4], vec![]),
-        "the old log does not know this member"
+        "a newly connected peer outside the known membership is also asked to keep the log"
     );
 
     driver.turn(vec![chunk(PEER, last, 0), stored(last, 1, 1)]);
     driver.tick(10);
-    assert_eq!(notified_peers(&mut driver), (vec![2, 3, 4], vec![]), "it restores the state");
+    assert_eq!(
+        notified_peers(&mut driver),
+        (vec![2, 3, 4], vec![]),
+        "peers are asked to keep the log while the node restores the snapshot"
+    );
     driver.turn(vec![Input::Applied {
         through: last.index,
         forwarded: vec![],
@@ -460,7 +482,11 @@ fn all_peers_are_asked_to_keep_the_log_until_the_node_has_caught_up() {
     append(&mut driver, 60, 70);
     driver.turn(vec![raft(PEER, 1, heartbeat(60, 2))]);
     driver.tick(10);
-    assert_eq!(notified_peers(&mut driver), (vec![2, 3, 4], vec![]), "it is still behind");
+    assert_eq!(
+        notified_peers(&mut driver),
+        (vec![2, 3, 4], vec![]),
+        "peers are asked to keep the log while the node is behind the leader"
+    );
 
     append(&mut driver, 70, 70);
     driver.tick(10);

@@ -37,7 +37,7 @@ fn survivor(snapshot: bool) -> SimDisk {
     if snapshot {
         take(&disk, EntryId::new(2, 30), 3000).unwrap();
         let base = log.compact(EntryId::new(2, 30).index, &[]).unwrap();
-        assert!(base.index.0 > 0, "the front of the log is gone");
+        assert!(base.index.0 > 0, "a prefix of the log is compacted");
     }
     persist(&mut log, 3, Some(vote(5, 3)), &commands(5, 41..=60)).unwrap();
     disk.crash_after(1);
@@ -81,7 +81,11 @@ pub(crate) fn plan_after(last: EntryId) -> BootstrapPlan {
 pub(crate) fn start(disk: &SimDisk) -> Result<Stored, LogError> {
     let dir = DataDir::open(disk.clone())?;
     let (identity, _) = Identity::open_or_create(&dir, FOUNDER, 1)?;
-    assert_eq!(identity.incarnation(), 99, "only the directory that was made is one of this node");
+    assert_eq!(
+        identity.incarnation(),
+        99,
+        "the directory has the incarnation assigned by the bootstrap"
+    );
     let options = LogOptions { segment_bytes: 4096, ..LogOptions::new(NEW, None) };
     Ok(Log::open(dir, options)?.1)
 }
@@ -107,7 +111,7 @@ fn new_log_has_the_old_entries_and_then_the_new_membership() {
         let before: Vec<_> =
             old.names().iter().map(|name| (name.clone(), old.contents(name))).collect();
         let (source, mut stored) = open_read_only(&old).unwrap();
-        assert!(stored.last.index.0 >= 60, "what was acknowledged is there");
+        assert!(stored.last.index.0 >= 60, "all acknowledged entries are in the log");
         // Simulate a hostile member that raised the term of the old cluster to a huge value. The
         // new cluster must not inherit that term.
         stored.snapshot = stored.snapshot.map(|meta| SnapshotMeta { term: Term(1 << 61), ..meta });
@@ -127,7 +131,7 @@ fn new_log_has_the_old_entries_and_then_the_new_membership() {
         assert_eq!(
             (members.voters.len(), members.highest_id()),
             (1, 3),
-            "alone, and no id comes again"
+            "the new membership has one voter and keeps the highest id used"
         );
         let options = LogOptions { segment_bytes: 4096, ..LogOptions::new(NEW, None) };
         let (log, _) = Log::open(DataDir::open(new.clone()).unwrap(), options).unwrap();
@@ -166,7 +170,7 @@ fn crash_leaves_a_complete_or_unusable_directory() {
         bootstrap_from_log(&source, &stored, &disk, &plan).unwrap();
         let total = disk.operations();
         let mut whole = 0;
-        assert!(total > 30, "too little is written: {total}");
+        assert!(total > 30, "the bootstrap performs over 30 disk operations: {total}");
         for stop_after in 0..=total {
             for way in 0..4 {
                 let disk = SimDisk::new(Rng::new(stop_after * 4 + way));
@@ -182,7 +186,10 @@ fn crash_leaves_a_complete_or_unusable_directory() {
                     Ok(Some(owner)) => {
                         assert_eq!(owner, FOUNDER);
                         let found = start(&disk).unwrap();
-                        assert_eq!(found.last, plan.entry.id, "what has its name is whole");
+                        assert_eq!(
+                            found.last, plan.entry.id,
+                            "a directory that has an identity has the complete log"
+                        );
                         whole += 1;
                     }
                     Ok(None) => assert!(written.is_err(), "what was said to be done is there"),
@@ -239,7 +246,7 @@ fn tombstone_prevents_startup() {
     assert!(matches!(refused, LogError::Tombstoned { by: NEW }), "{refused}");
     assert!(refused.to_string().contains("--join"), "{refused}");
     drop(dir);
-    assert!(open_read_only(&disk).is_ok(), "what it holds can still be seen");
+    assert!(open_read_only(&disk).is_ok(), "a tombstoned directory can still be opened read-only");
 }
 
 /// An `Overlay` is an in-memory copy-on-write layer over a disk. It must behave like a normal disk,

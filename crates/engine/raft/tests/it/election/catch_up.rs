@@ -40,7 +40,10 @@ fn s3_6_1_outdated_candidate_catches_up_and_wins() {
             .iter()
             .any(|event| matches!(event, RaftEvent::CaughtUpFromVoter { .. }))
     );
-    assert!(cluster.raft(2).commit_index() > committed, "and it commits what it was given");
+    assert!(
+        cluster.raft(2).commit_index() > committed,
+        "the new leader commits the entries that it received from the voter"
+    );
     cluster.check_logs_match();
 }
 
@@ -54,7 +57,11 @@ fn s3_8_catch_up_is_durable_before_requesting_votes() {
     cluster.persist(1, usize::MAX);
     cluster.settle();
     assert_eq!(cluster.raft(1).last(), EntryId::new(1, 3));
-    assert_eq!(cluster.raft(1).role(), Role::Candidate, "nobody was asked yet");
+    assert_eq!(
+        cluster.raft(1).role(),
+        Role::Candidate,
+        "the candidate requests no votes until the received entries are durable"
+    );
     cluster.persist(1, usize::MAX);
     cluster.settle();
     assert_eq!(cluster.raft(1).role(), Role::Leader);
@@ -71,7 +78,11 @@ fn damaged_voter_sends_intact_entries() {
     cluster.settle();
     assert_eq!((cluster.raft(1).role(), &cluster.terms(1)[..4]), (Role::Leader, &[0, 1, 1, 1][..]));
     cluster.tick(60);
-    assert_eq!(cluster.raft(2).status().damaged_entries, 0, "and gets back what it misses");
+    assert_eq!(
+        cluster.raft(2).status().damaged_entries,
+        0,
+        "the voter's damaged entry is repaired"
+    );
     cluster.check_logs_match();
 }
 
@@ -97,7 +108,7 @@ fn s3_6_1_catch_up_never_truncates() {
     cluster.step(1, Input::Campaign);
     cluster.settle();
     assert_eq!(cluster.raft(1).role(), Role::Follower);
-    assert_eq!(cluster.terms(1), [0, 1], "its own entry stays");
+    assert_eq!(cluster.terms(1), [0, 1], "the candidate keeps its conflicting entry");
 }
 
 /// A catch-up that does not continue the log counts as a refused vote. A leader, and a follower
@@ -191,7 +202,7 @@ fn s4_2_2_candidate_stops_when_catch_up_removes_it() {
         assert_eq!(cluster.raft(4).role(), Role::Follower, "forced: {forced}");
         assert!(
             !cluster.raft(4).membership().is_voter(id(4)),
-            "it learned of its removal; forced: {forced}"
+            "node 4 learns of its removal; forced: {forced}"
         );
     }
 }

@@ -69,7 +69,7 @@ fn s6_2_leader_with_slow_disk_yields() {
     let mut cluster = led_by_one();
     load(&mut cluster, 60, &[1], 5);
     let leaders = cluster.leaders();
-    assert!(leaders == [2] || leaders == [3], "another leads: {leaders:?}");
+    assert!(leaders == [2] || leaders == [3], "node 2 or 3 becomes leader: {leaders:?}");
     assert_eq!(yield_reasons(&cluster, 1), ["the local disk is slower than those of the peers"]);
     assert_eq!(
         stepped_down(&cluster, 1),
@@ -78,7 +78,11 @@ fn s6_2_leader_with_slow_disk_yields() {
     );
     let term = cluster.raft(1).term();
     load(&mut cluster, 300, &[1], 5);
-    assert_eq!((cluster.leaders(), cluster.raft(1).term()), (leaders, term), "and it stays so");
+    assert_eq!(
+        (cluster.leaders(), cluster.raft(1).term()),
+        (leaders, term),
+        "the leader and the term do not change again"
+    );
 }
 
 /// Regression test: a leader must not send a due heartbeat after it has stepped down in the same
@@ -108,7 +112,7 @@ fn s4_2_2_removed_leader_yields_and_stops_heartbeats() {
         rest.into_iter().for_each(|envelope| cluster.deliver(envelope));
     }
     let removal = cluster.raft(1).last().index;
-    assert!(removal > cluster.raft(1).commit_index(), "its removal is not committed");
+    assert!(removal > cluster.raft(1).commit_index(), "the leader's removal is not committed yet");
     late.push(Input::Tick { elapsed: 8, wall_ms: 0 });
     cluster.turn(1, late);
     assert_eq!(cluster.raft(1).commit_index(), removal);
@@ -231,7 +235,7 @@ fn s3_10_priority_does_not_override_health() {
     load(&mut cluster, 300, &[3], 8);
     assert_eq!((cluster.leaders(), cluster.raft(1).term()), (vec![1], Term(1)));
     cluster.tick(60);
-    assert_eq!(cluster.leaders(), [3], "its cooldown has ended");
+    assert_eq!(cluster.leaders(), [3], "node 3 becomes leader after its cooldown");
 }
 
 /// The leadership does not move during a membership change, which the leader has to complete
@@ -285,7 +289,10 @@ fn s3_6_1_priority_zero_leads_as_a_last_resort() {
     cluster.tick(150);
     assert_eq!(cluster.leaders(), [3]);
     assert!(yield_reasons(&cluster, 2).contains(&"a healthy node has a higher priority"));
-    assert!(cluster.raft(3).commit_index() >= Index(3), "and nothing was lost");
+    assert!(
+        cluster.raft(3).commit_index() >= Index(3),
+        "the new leader commits the proposed entry"
+    );
 }
 
 /// A single voter leads even with priority 0, because no other node can.
@@ -313,7 +320,7 @@ fn s6_2_cooldown_grows_after_repeated_faults() {
         while cluster.leaders() != [1] {
             cluster.tick(1);
             ticks += 1;
-            assert!(ticks < 2_000, "it comes back in the end");
+            assert!(ticks < 2_000, "node 1 eventually becomes leader again");
         }
         cooldown_ticks.push(ticks);
     }

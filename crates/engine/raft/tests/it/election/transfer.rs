@@ -31,7 +31,11 @@ fn s3_10_transfer_to_an_up_to_date_node_is_immediate() {
         transfer(&mut cluster, 1, to);
         cluster.settle();
         let leader = to.unwrap_or(2);
-        assert_eq!(cluster.leaders(), [leader], "without a name the lowest of equals is chosen");
+        assert_eq!(
+            cluster.leaders(),
+            [leader],
+            "the transfer target, by default the lowest up-to-date id, becomes leader"
+        );
         assert_eq!(cluster.raft(leader).term(), Term(2));
         assert_eq!(cluster.node(1).ended, [(7, AdminOutcome::Transferred { from: Term(1) })]);
         cluster.propose(leader, b"a");

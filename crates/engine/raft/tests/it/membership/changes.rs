@@ -45,7 +45,7 @@ fn change(cluster: &mut Cluster, at: u64, change: Change) -> Option<AdminOutcome
     cluster.settle();
     cluster.tick(6);
     let node = cluster.nodes.get_mut(&id(at)).expect("it is there");
-    assert!(node.ended.len() <= 1, "each gets one response");
+    assert!(node.ended.len() <= 1, "a membership change gets at most one response");
     node.ended.pop().map(|(ticket, end)| {
         assert_eq!(ticket, 5);
         end
@@ -103,7 +103,7 @@ fn s4_2_1_new_node_catches_up_and_is_promoted() {
     let joint = |event: &RaftEvent| matches!(event, RaftEvent::MembershipChanged { members, .. } if members.is_joint());
     assert!(
         cluster.node(4).events.iter().any(joint),
-        "it became a voter through a joint membership"
+        "node 4 becomes a voter through joint consensus"
     );
 }
 
@@ -122,7 +122,7 @@ fn s4_2_1_learner_stays_a_learner_until_promoted() {
     assert_eq!(
         change(&mut cluster, 1, Change::Promote { node: id(4) }),
         done(None),
-        "all is as wanted"
+        "promoting a voter again succeeds"
     );
 }
 
@@ -151,7 +151,7 @@ fn s4_3_a_node_is_replaced_in_one_request() {
     assert_eq!(
         change(&mut cluster, 1, replace),
         done(Some(4)),
-        "without an id it gets the next one"
+        "a node added without an id gets the next unused id"
     );
     cluster.tick(30);
     assert_eq!(voters(&cluster, 4), [1, 2, 4]);
@@ -196,12 +196,15 @@ fn s4_2_2_two_voters_shrink_to_one() {
 fn s4_1_removed_node_does_not_campaign() {
     let mut cluster = led_by_one(4);
     assert_eq!(change(&mut cluster, 1, remove(4)), done(None));
-    assert!(!cluster.raft(4).membership().is_voter(id(4)), "it was sent the entry that says so");
+    assert!(
+        !cluster.raft(4).membership().is_voter(id(4)),
+        "the removed node learns of its removal"
+    );
     let term = cluster.raft(1).term();
     cluster.tick(100);
     assert_eq!((cluster.leaders(), cluster.raft(4).term()), (vec![1], term));
     let peers = cluster.raft(1).status().peers;
-    assert_eq!(peers.len(), 2, "and is forgotten after a while");
+    assert_eq!(peers.len(), 2, "the leader eventually stops tracking the removed node");
 }
 
 /// Regression test: a joining node received old memberships that did not include it, and concluded
@@ -238,10 +241,10 @@ fn s4_1_joining_node_is_not_removed_by_older_memberships() {
             assert!(!joiner.was_removed(), "{}", joiner.status());
         }
     }
-    assert!(before_it > 0, "it must have been where it was no member yet");
+    assert!(before_it > 0, "node 4 passes through a membership that predates its addition");
     assert!(cluster.raft(4).membership().is_voter(id(4)));
     assert_eq!(change(&mut cluster, 1, remove(4)), done(None));
-    assert!(cluster.raft(4).was_removed(), "now it was");
+    assert!(cluster.raft(4).was_removed(), "node 4 reports its actual removal");
 }
 
 /// A node id is never reused. The cluster refuses to add a node with the id of a removed node.
@@ -268,7 +271,7 @@ fn s4_ids_are_never_reused() {
     assert_eq!(
         change(&mut cluster, 2, any),
         done(Some(9)),
-        "also after a restart, under another leader"
+        "ids are not reused after a restart and a leader change"
     );
 }
 
@@ -292,7 +295,11 @@ fn demoted_leader_hands_over_and_stays_a_learner() {
     let mut cluster = led_by_one(3);
     assert_eq!(change(&mut cluster, 1, demote(1)), done(None));
     assert_eq!((cluster.leaders(), voters(&cluster, 1)), (vec![2], vec![2, 3]));
-    assert_eq!(cluster.raft(1).last(), cluster.raft(2).last(), "it still receives entries");
+    assert_eq!(
+        cluster.raft(1).last(),
+        cluster.raft(2).last(),
+        "the demoted leader still receives entries"
+    );
     assert!(!cluster.raft(1).was_removed());
     assert_eq!(change(&mut cluster, 2, Change::Promote { node: id(1) }), done(None));
     assert_eq!(voters(&cluster, 2), [1, 2, 3]);
@@ -351,7 +358,7 @@ fn reserved_ids_join_in_any_order_and_only_once() {
 /// again.
 #[test]
 fn s4_out_of_range_id_is_refused() {
-    assert!(std::panic::catch_unwind(|| id((1 << 62) + 1)).is_err(), "there is no such id");
+    assert!(std::panic::catch_unwind(|| id((1 << 62) + 1)).is_err(), "an id above 2^62 is invalid");
     let membership = Membership::from_voters([id(1)]);
     let add = |membership: &Membership, node: u64| membership.with_change(&add(node));
     for too_far in [MAX_NODE_ID, 2 + MAX_ID_STEP] {
@@ -395,7 +402,7 @@ fn s4_invalid_changes_are_refused() {
     assert_eq!(
         change(&mut cluster, 1, of(Some(id(4)), "n4:1")),
         done(Some(4)),
-        "asked for twice, done once"
+        "adding the same node again is idempotent"
     );
     let not_leader = AdminRefusal::NotLeader { leader: Some(id(1)) };
     assert_eq!(change(&mut cluster, 2, remove(3)), refused(not_leader));
@@ -449,7 +456,7 @@ fn s4_change_needs_a_live_quorum() {
     cluster.tick(12);
     let silent = vec![id(3)];
     assert_eq!(change(&mut cluster, 1, remove(2)), refused(AdminRefusal::NoQuorum { silent }));
-    assert_eq!(change(&mut cluster, 1, remove(3)), done(None), "the one that is gone may go");
+    assert_eq!(change(&mut cluster, 1, remove(3)), done(None), "the crashed voter can be removed");
     assert_eq!(voters(&cluster, 1), [1, 2]);
 }
 
@@ -514,7 +521,7 @@ fn s4_node_without_a_membership_votes() {
     assert_eq!(sent.len(), 1);
     assert_eq!(sent[0].message, Message::VoteResponse { granted: true, wall_ms: 0, steady_ms: 0 });
     cluster.tick(50);
-    assert_eq!(cluster.raft(4).term(), Term(1), "and it stands for no election itself");
+    assert_eq!(cluster.raft(4).term(), Term(1), "a node without a membership never campaigns");
     assert_eq!(cluster.raft(4).commit_index(), Index(0));
 }
 

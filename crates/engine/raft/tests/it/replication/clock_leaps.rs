@@ -115,7 +115,10 @@ fn log_time_keeps_its_pace_until_the_clocks_come_back() {
         hosts.assert_log_time(1, 0);
         assert_eq!(hosts.cluster.raft(1).status().log_time_offset_ms, 0);
         let reported = hosts.reported_offsets();
-        assert!(matches!(reported[..], [..0, 0]), "reported once each way: {reported:?}");
+        assert!(
+            matches!(reported[..], [..0, 0]),
+            "a negative offset is reported, then its return to 0: {reported:?}"
+        );
     }
 }
 
@@ -208,7 +211,10 @@ fn clocks_that_return_from_a_short_jump_back_need_no_confirmation() {
     hosts.set_clocks(0);
     hosts.assert_log_time(1, 0);
     let reported = hosts.reported_offsets();
-    assert!(matches!(reported[..], [(1..), 0]), "reported once each way: {reported:?}");
+    assert!(
+        matches!(reported[..], [(1..), 0]),
+        "a positive offset is reported, then its return to 0: {reported:?}"
+    );
 }
 
 #[test]

@@ -54,7 +54,11 @@ fn late_heartbeat_response_does_not_repeat_a_probe() {
     let mut cluster = settled_leader();
     cluster.step(1, Input::Dropped { peer: id(2) });
     cluster.propose(1, b"a");
-    assert_eq!(cluster.ask(2, 1, 1, heartbeat_response(1, 0)).len(), 1, "the first probe");
+    assert_eq!(
+        cluster.ask(2, 1, 1, heartbeat_response(1, 0)).len(),
+        1,
+        "the first heartbeat response triggers one probe"
+    );
     assert_eq!(cluster.ask(2, 1, 1, heartbeat_response(1, 0)), []);
     cluster.tick(4);
     assert_eq!(cluster.raft(2).last(), cluster.raft(1).last());
@@ -99,7 +103,7 @@ fn a_late_request_never_shortens_the_log() {
         assert_eq!(
             responses[0].message,
             Message::AppendResponse { matched },
-            "no more than the request covered"
+            "the match index is the last index that the request covers"
         );
         assert_eq!(cluster.node(3).disk.entries, original_log);
         assert_eq!(cluster.raft(3).commit_index(), Index(10));
@@ -374,7 +378,7 @@ fn leader_steps_down_if_a_fetch_hangs() {
     let mut cluster = leader_with_a_tiny_window();
     cluster.tick(cluster.node(1).config.election_timeout_ticks * 4);
     assert_ne!(cluster.raft(1).role(), Role::Leader);
-    assert_eq!(cluster.node(1).fetches.len(), 1, "it was asked for once and never completed");
+    assert_eq!(cluster.node(1).fetches.len(), 1, "the leader issues the hanging fetch only once");
 }
 
 /// Entries read from disk are sent only if the peer still needs them next.
@@ -409,7 +413,7 @@ fn fetched_entries_are_checked_against_the_current_log() {
     let mut cluster = leader_with_a_tiny_window();
     cluster.sent();
     cluster.step(1, fetched(entries.clone()));
-    assert_eq!(cluster.sent().len(), 1, "and the right ones are sent");
+    assert_eq!(cluster.sent().len(), 1, "the leader sends correctly fetched entries");
     // The leader steps down while it reads entries from disk for a peer. When the read completes,
     // the node does not send the entries.
     let mut cluster = leader_with_a_tiny_window();

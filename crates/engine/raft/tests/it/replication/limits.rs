@@ -43,7 +43,11 @@ fn proposals_above_max_uncommitted_bytes_are_refused_until_some_commit() {
     let mut cluster = cluster_with(|config| config.max_uncommitted_bytes = 1_000);
     cluster.cut(1);
     propose(&mut cluster, 0, 5_000);
-    assert_eq!(cluster.node(1).accepted.len(), 1, "one command is always taken");
+    assert_eq!(
+        cluster.node(1).accepted.len(),
+        1,
+        "the first proposal is accepted even if it exceeds the limit"
+    );
     propose(&mut cluster, 1, 1);
     assert_eq!(cluster.node(1).refused, [(1, Refusal::Overloaded)]);
     cluster.heal();

@@ -93,7 +93,11 @@ fn timestamp_ignores_the_wall_clock_until_a_quorum_reports() {
     );
     cluster.ask(2, 1, 1, Message::VoteResponse { granted: true, wall_ms: 0, steady_ms: 0 });
     show(&mut cluster, 2, 0, 0);
-    assert_eq!(time_of_entry(&mut cluster, NOON_MS + YEAR_MS), before, "0 shows nothing");
+    assert_eq!(
+        time_of_entry(&mut cluster, NOON_MS + YEAR_MS),
+        before,
+        "a wall clock of 0 does not count as a report"
+    );
     show(&mut cluster, 2, 0, NOON_MS);
     assert_eq!(time_of_entry(&mut cluster, NOON_MS), NOON_MS);
 }

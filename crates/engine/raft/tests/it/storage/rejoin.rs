@@ -34,7 +34,7 @@ fn a_wiped_voter_rejoins_an_idle_cluster_through_a_new_entry() {
     assert!(cluster.raft(2).commit_index() > before.index);
     cluster.crash(1);
     cluster.tick(60);
-    assert_eq!(cluster.leaders().len(), 1, "it votes again");
+    assert_eq!(cluster.leaders().len(), 1, "the rejoined voter helps elect a new leader");
 }
 
 #[test]
@@ -45,7 +45,11 @@ fn a_leader_and_a_wiped_voter_are_no_quorum() {
     wipe(&mut cluster, 2);
     cluster.propose(1, b"b");
     cluster.tick(100);
-    assert_eq!(cluster.raft(2).last(), cluster.raft(1).last(), "it has caught up with the leader");
+    assert_eq!(
+        cluster.raft(2).last(),
+        cluster.raft(1).last(),
+        "the wiped voter catches up with the leader"
+    );
     assert!(cluster.raft(2).is_rolled_back());
     assert_eq!(cluster.raft(1).commit_index(), committed);
     cluster.heal();

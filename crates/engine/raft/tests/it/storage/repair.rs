@@ -123,7 +123,11 @@ fn damaged_node_votes_by_entry_ids_and_never_campaigns() {
     cluster.tick(100);
     cluster.network.clear();
     cluster.step(2, Input::Campaign);
-    assert_eq!(cluster.raft(2).role(), Role::Follower, "not even when it is told to");
+    assert_eq!(
+        cluster.raft(2).role(),
+        Role::Follower,
+        "a damaged node ignores an explicit campaign request"
+    );
     let term = cluster.raft(2).term().0;
     assert_eq!(term, 1);
     let vote =
@@ -136,7 +140,10 @@ fn damaged_node_votes_by_entry_ids_and_never_campaigns() {
             sent.message == Message::VoteResponse { granted: true, wall_ms: 0, steady_ms: 0 }
         })
     };
-    assert!(!response(&mut cluster, EntryId::new(1, 3), 5), "its log ends with 1:4");
+    assert!(
+        !response(&mut cluster, EntryId::new(1, 3), 5),
+        "the voter rejects a candidate whose log ends before 1:4"
+    );
     assert!(response(&mut cluster, EntryId::new(1, 4), 6));
 }
 
@@ -366,11 +373,15 @@ fn repair_responses_and_disk_reads_are_bounded() {
         _ => Vec::new(),
     };
     let tail: Vec<(u64, u64)> = (31..=40).map(|index| (1, index)).collect();
-    assert_eq!(given(&ask(2, &tail)), [31, 32, 33, 34, 35, 36, 37], "65 bytes each, 500 at most");
+    assert_eq!(
+        given(&ask(2, &tail)),
+        [31, 32, 33, 34, 35, 36, 37],
+        "a repair response holds at most 500 bytes, at 65 bytes per entry"
+    );
     let ready = ask(2, &[(2, 5), (0, 36), (1, 99)]);
     assert!(
         given(&ready).is_empty() && ready.messages.len() == 1 && ready.fetches.is_empty(),
-        "none of these is here"
+        "a request for entries that are not in the log gets an empty response"
     );
     let ready = ask(2, &[(1, 5), (1, 6), (1, 7), (1, 9)]);
     let fetch = Fetch {
@@ -384,7 +395,7 @@ fn repair_responses_and_disk_reads_are_bounded() {
     let ready = ask(3, &[(1, 5)]);
     assert!(
         ready.fetches.is_empty() && ready.messages.is_empty(),
-        "one read at a time: it asks again"
+        "a repair request that needs a second concurrent disk read is dropped"
     );
     raft.step(Input::FetchedForRepair { peer: id(2), entries: entries[4..7].to_vec() });
     assert_eq!(given(&raft.ready()), [5, 6, 7]);
@@ -401,8 +412,12 @@ fn only_a_damaged_node_fetches_the_snapshot_of_a_repair_response_and_only_if_it_
         raft.ready().snapshot_offers.len()
     };
     assert_eq!(offers(1, EntryId::new(1, 4)), 1);
-    assert_eq!(offers(1, EntryId::new(1, 3)), 0, "it does not cover the damaged entry");
-    assert_eq!(offers(2, EntryId::new(1, 9)), 0, "nothing is damaged");
+    assert_eq!(
+        offers(1, EntryId::new(1, 3)),
+        0,
+        "a snapshot that ends before the damaged entry is not fetched"
+    );
+    assert_eq!(offers(2, EntryId::new(1, 9)), 0, "an undamaged node fetches no snapshot");
 }
 
 #[test]

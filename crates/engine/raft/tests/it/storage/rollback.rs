@@ -57,7 +57,10 @@ fn has_emitted(cluster: &Cluster, number: u64, event: impl Fn(&RaftEvent) -> boo
 fn a_restored_voter_catches_up_before_it_votes_again() {
     let mut cluster = restored();
     cluster.tick(30);
-    assert!(cluster.raft(2).is_rolled_back(), "nothing is committed without it");
+    assert!(
+        cluster.raft(2).is_rolled_back(),
+        "node 2 stays rolled back while the others cannot commit without it"
+    );
     let last = cluster.raft(1).last();
     cluster.heal();
     cluster.tick(12);
@@ -412,10 +415,16 @@ fn rejoin_needs_the_matching_rollback_id() {
     };
     let number = reported(&mut cluster);
     cluster.ask(1, 2, 1, heartbeat(Some(Rollback { id: number + 1, rejoin_at: last })));
-    assert!(cluster.raft(2).is_rolled_back(), "the rollback id differs");
+    assert!(
+        cluster.raft(2).is_rolled_back(),
+        "a heartbeat with another rollback id does not end the rollback"
+    );
     let later = EntryId { term: last.term, index: last.index.next() };
     cluster.ask(1, 2, 1, heartbeat(Some(Rollback { id: number, rejoin_at: later })));
-    assert!(cluster.raft(2).is_rolled_back(), "an entry is missing");
+    assert!(
+        cluster.raft(2).is_rolled_back(),
+        "the rollback does not end while the rejoin entry is missing"
+    );
     cluster.slow_disks.insert(id(2));
     cluster.ask(1, 2, 1, heartbeat(Some(Rollback { id: number, rejoin_at: last })));
     assert!(!cluster.raft(2).is_rolled_back());
@@ -424,7 +433,7 @@ fn rejoin_needs_the_matching_rollback_id() {
     // the next node.
     assert!(
         cluster.raft(2).status().rolled_back,
-        "after a crash now, the node would still be rolled back"
+        "the status shows rolled_back until the cleared flag is durable"
     );
     cluster.persist(2, usize::MAX);
     assert!(!cluster.raft(2).status().rolled_back);

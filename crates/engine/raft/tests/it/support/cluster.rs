@@ -87,7 +87,7 @@ impl Disk {
         }
         for entry in &write.repaired {
             let lost = &self.entries[position(entry.id.index)];
-            assert_eq!(lost, entry, "what comes back is what was lost");
+            assert_eq!(lost, entry, "a repaired entry equals the original entry");
             assert!(self.damaged.remove(&entry.id.index.0), "only what is damaged is repaired");
         }
         if let Some(first) = write.entries.first() {

@@ -87,7 +87,7 @@ fn s3_4_leader_sends_periodic_heartbeats() {
     cluster.elect(1);
     for _ in 0..4 {
         cluster.step(1, Input::Tick { elapsed: 1, wall_ms: 0 });
-        assert!(cluster.sent().is_empty(), "not before the interval is over");
+        assert!(cluster.sent().is_empty(), "no heartbeat is sent before the interval elapses");
         cluster.step(1, Input::Tick { elapsed: 1, wall_ms: 0 });
         let to: Vec<_> = cluster.sent().into_iter().map(|envelope| envelope.to).collect();
         assert_eq!(to, [id(2), id(3)]);
@@ -161,11 +161,11 @@ fn s3_4_one_vote_per_term_even_across_a_restart() {
         )
     };
     assert!(granted(&mut cluster, 1, 1));
-    assert!(!granted(&mut cluster, 2, 1), "the vote of term 1 is gone");
+    assert!(!granted(&mut cluster, 2, 1), "node 3 grants only one vote in term 1");
     assert!(granted(&mut cluster, 1, 1), "a repeated request gets the same response");
     cluster.crash(3);
     cluster.restart(3);
-    assert!(!granted(&mut cluster, 2, 1), "the vote of term 1 is gone for ever");
+    assert!(!granted(&mut cluster, 2, 1), "the vote in term 1 survives a restart");
     assert!(granted(&mut cluster, 2, 2), "each term has its own vote");
 }
 
@@ -228,7 +228,7 @@ fn s3_4_a_split_vote_ends_in_a_later_term() {
         (request.from, request.to.get()) == (one, 3) || (request.from, request.to.get()) == (two, 4)
     });
     cluster.settle();
-    assert!(cluster.leaders().is_empty(), "two votes each");
+    assert!(cluster.leaders().is_empty(), "a 2-2 split vote elects no leader");
     cluster.tick(60);
     assert_eq!(cluster.leaders().len(), 1);
 }
@@ -424,7 +424,11 @@ fn s3_6_2_figure_8_an_entry_of_an_older_term_is_not_committed_by_counting() {
     cluster.deliver(response);
     cluster.ask(2, 1, 4, Message::AppendResponse { matched: Index(3) });
     assert_eq!(cluster.terms(3), [0, 1, 2], "2:3 is on three of five");
-    assert_eq!(cluster.raft(1).commit_index(), Index(0), "and not committed");
+    assert_eq!(
+        cluster.raft(1).commit_index(),
+        Index(0),
+        "an entry of an older term is not committed by counting replicas"
+    );
     // Figure 3.7 (d): n1 crashes, n5 wins with the votes of n3 and n4, and 2:3 is replaced for
     // good.
     cluster.crash(1);

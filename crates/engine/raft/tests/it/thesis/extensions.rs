@@ -40,15 +40,18 @@ fn s6_2_leader_with_a_hanging_disk_steps_down_if_the_others_are_a_quorum() {
     cluster.propose(1, b"a");
     cluster.settle();
     let committed = cluster.raft(1).commit_index();
-    assert_eq!(committed, cluster.raft(1).last().index, "the others are a quorum");
-    assert!(cluster.node(1).apply_through < committed, "and no caller at node 1 gets a response");
+    assert_eq!(committed, cluster.raft(1).last().index, "the followers alone commit the entry");
+    assert!(
+        cluster.node(1).apply_through < committed,
+        "the leader does not apply the entry before its own write is durable"
+    );
     cluster.tick(18);
     assert_eq!(cluster.raft(1).role(), Role::Leader);
     cluster.tick(4);
     assert_eq!(
         cluster.raft(1).role(),
         Role::Follower,
-        "the others are seen to do better: it hands over"
+        "the leader with the stalled disk steps down"
     );
     let leaders = cluster.leaders();
     assert!(leaders == [2] || leaders == [3], "{leaders:?}");
@@ -273,7 +276,7 @@ fn s9_6_a_pre_vote_changes_nothing_at_the_voter() {
     assert_eq!(
         again[0].message,
         Message::PreVoteResponse { granted: true },
-        "it is no vote: others may have one too"
+        "a node may grant pre-votes to several candidates in one term"
     );
 }
 
@@ -342,7 +345,11 @@ fn s10_2_1_a_leader_sends_before_its_own_disk_is_done_and_followers_alone_can_co
     cluster.settle();
     let status = cluster.raft(1).status();
     assert_eq!((status.commit, status.persisted), (Index(3), Index(2)));
-    assert_eq!(status.applied, Index(2), "but the leader applies only what is on its own disk");
+    assert_eq!(
+        status.applied,
+        Index(2),
+        "the leader applies only entries that are on its own disk"
+    );
     cluster.persist(1, 9);
     assert_eq!(cluster.raft(1).status().applied, Index(3));
 }
@@ -363,9 +370,17 @@ fn s10_2_1_a_leader_counts_itself_only_once_its_own_write_is_durable() {
     assert_eq!(cluster.raft(1).commit_index(), Index(2));
     cluster.persist(2, 9);
     cluster.settle();
-    assert_eq!(cluster.raft(1).commit_index(), Index(2), "one disk of three");
+    assert_eq!(
+        cluster.raft(1).commit_index(),
+        Index(2),
+        "an entry that is durable on one of three nodes is not committed"
+    );
     cluster.persist(1, 9);
-    assert_eq!(cluster.raft(1).commit_index(), Index(3), "two of three");
+    assert_eq!(
+        cluster.raft(1).commit_index(),
+        Index(3),
+        "an entry that is durable on two of three nodes is committed"
+    );
 }
 
 #[test]
@@ -400,7 +415,11 @@ fn s10_2_2_leader_pipelines_appends() {
     }
     cluster.settle();
     cluster.tick(4);
-    assert_eq!(cluster.raft(1).commit_index(), Index(4), "whatever order they come in");
+    assert_eq!(
+        cluster.raft(1).commit_index(),
+        Index(4),
+        "both entries commit although the appends arrive in reverse order"
+    );
 }
 
 /// Timestamps are the only clock for `apply`. They never decrease, even if the leaders' clocks go

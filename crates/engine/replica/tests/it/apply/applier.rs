@@ -203,7 +203,7 @@ fn an_unknown_session_of_a_local_proposal_is_reported() {
     let Input::Applied { unknown_sessions, forwarded, .. } = applied.report else {
         panic!("the report is what was applied");
     };
-    assert_eq!(unknown_sessions, [5], "of the local one only: the peer sees its own response");
+    assert_eq!(unknown_sessions, [5], "only the local proposal's unknown session is reported");
     assert_eq!(forwarded, [(Ticket(1), Err(ProposeError::SessionUnknown))]);
     assert_eq!(applied.responses[0].outcome, Err(ProposeError::SessionUnknown));
 }
@@ -238,7 +238,7 @@ fn a_batch_out_of_order_stops_the_node() {
             applier.apply(ApplyBatch { entries: vec![add(1, 1, 100, 1)], waiters: vec![] });
             applier.apply(batch);
         });
-        assert!(stopped.is_err(), "{what} passes");
+        assert!(stopped.is_err(), "the applier must panic on {what}");
     }
 }
 
@@ -255,12 +255,20 @@ fn the_state_hash_covers_replies_and_indices() {
     assert_ne!(
         base,
         hash(vec![noop(), add(1, 2, 0, 6), add(1, 3, 0, 5)]),
-        "the order of the replies"
+        "the state hash depends on the order of the replies"
     );
-    assert_ne!(base, hash(vec![add(1, 1, 0, 5), add(1, 2, 0, 6)]), "the places");
+    assert_ne!(
+        base,
+        hash(vec![add(1, 1, 0, 5), add(1, 2, 0, 6)]),
+        "the state hash depends on the log indices"
+    );
     let unknown = RequestId::Session { session: 9, sequence: 1, acknowledged: 0 };
     let refused = entry(1, 3, 0, Payload::Command(envelope(Some(unknown), 6).encode().unwrap()));
-    assert_ne!(base, hash(vec![noop(), add(1, 2, 0, 5), refused]), "a refusal");
+    assert_ne!(
+        base,
+        hash(vec![noop(), add(1, 2, 0, 5), refused]),
+        "the state hash distinguishes a rejected command from an applied one"
+    );
 }
 
 #[test]

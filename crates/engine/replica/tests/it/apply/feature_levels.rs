@@ -29,7 +29,7 @@ impl StateMachine for Release {
     }
 
     fn apply(&mut self, context: &Context, _: Bytes) -> u64 {
-        assert!(context.level <= self.0, "what is not understood is never applied");
+        assert!(context.level <= self.0, "no command is applied at an unsupported level");
         u64::from(context.level)
     }
 
@@ -109,7 +109,11 @@ fn a_command_sees_the_feature_level_at_its_index() {
         [command(), raise(1, 2), command(), raise(2, 1), command(), raise(1, 3), command()];
     let (applier, applied) = after(level(9, 9), &commands);
     assert_eq!(levels(&applied), [Some(1), None, Some(2), None, Some(2), None, Some(3)]);
-    assert_eq!((applier.level(), applied.too_new), (level(2, 3), None), "neither part decreases");
+    assert_eq!(
+        (applier.level(), applied.too_new),
+        (level(2, 3), None),
+        "neither the engine level nor the machine level decreases"
+    );
     let Input::Applied { level: reported, .. } = applied.report else { panic!("a report") };
     assert_eq!(reported, level(2, 3));
 }
@@ -132,7 +136,11 @@ fn applying_stops_at_an_unsupported_feature_level() {
         let raised = raise(newer.engine, newer.machine);
         let (applier, applied) = after(understood, &[command(), raised, command(), command()]);
         assert_eq!(applied.too_new, Some(LevelTooNew { level: newer, max_level: understood }));
-        assert_eq!(applier.applied(), EntryId::new(1, 3), "up to the entry that raised it");
+        assert_eq!(
+            applier.applied(),
+            EntryId::new(1, 3),
+            "applying stops after the entry that raises the feature level"
+        );
         assert_eq!(levels(&applied), [Some(1), None], "no later command gets a response");
     }
 }

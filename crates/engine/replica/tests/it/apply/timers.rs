@@ -163,7 +163,7 @@ fn a_leader_that_returns_replaces_its_lost_wake_entry() {
     assert_eq!(
         driver.replica.raft().last().index.0,
         held.index.0 + 9,
-        "eight commands and the wake entry"
+        "the leader appends eight commands and the wake entry"
     );
 
     let id = EntryId::new(2, held.index.0 + 1);

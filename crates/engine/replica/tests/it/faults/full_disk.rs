@@ -105,7 +105,7 @@ fn a_full_disk_rejects_proposals_until_space_is_freed() {
     let forwards = |effect: &Effect| {
         matches!(effect, Effect::Send { to: PEER, message: PeerMessage::Forward { .. } })
     };
-    assert!(effects.iter().any(forwards), "it goes to the leader");
+    assert!(effects.iter().any(forwards), "the proposal is forwarded to the leader");
 }
 
 /// Regression test: the log was compacted up to a snapshot whose installation had failed. The
@@ -119,7 +119,7 @@ fn a_full_disk_does_not_compact_up_to_an_uninstalled_snapshot() {
     node.turn(vec![raft(PEER, 1, Message::SnapshotOffer { last, base: last.index })]);
     let effects = node.turn(vec![chunk(PEER, last, 0), stored(last, 1, 1)]);
     let installs = |write: &Write| write.install.as_ref().is_some_and(|meta| meta.last == last);
-    assert!(writes(&effects).any(installs), "the write that installs it is issued");
+    assert!(writes(&effects).any(installs), "the node issues the write that installs the snapshot");
     let effects = node.turn(vec![Input::DiskFull { from }]);
     assert!(has_event(&effects, &RaftEvent::WritesPaused));
     assert!(!effects.iter().any(|effect| matches!(effect, Effect::Compact { .. })), "{effects:?}");

@@ -58,7 +58,10 @@ fn a_removed_node_refuses_its_callers_immediately() {
     responses.sort();
     assert_eq!(responses, refused(4));
     assert!(turn(&mut replica, vec![Input::RejectedAsNonMember(false)]).is_empty());
-    assert!(turn(&mut replica, ask(7)).is_empty(), "it is a member after all");
+    assert!(
+        turn(&mut replica, ask(7)).is_empty(),
+        "requests wait for a leader again once the node is no longer rejected"
+    );
     assert_eq!(ProposeError::Removed.applied(), WasApplied::No);
     assert_eq!(ClusterError::Removed.applied(), WasApplied::No);
     assert!(ReadError::Removed.to_string().contains("removed from the cluster"));

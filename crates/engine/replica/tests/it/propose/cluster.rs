@@ -202,10 +202,14 @@ fn lost_forwards_and_responses_are_retransmitted() {
         let completed = |cluster: &Cluster| {
             cluster.clients.counted("proposals succeeded") + cluster.clients.counted("reads served")
         };
-        assert_eq!(completed(&cluster), 2, "one of both was lost");
+        assert_eq!(completed(&cluster), 2, "message loss blocks either the proposal or the read");
         cluster.faults.lose = |_| false;
         cluster.run(200, 0);
-        assert_eq!(completed(&cluster), 3, "both complete long before their timeout");
+        assert_eq!(
+            completed(&cluster),
+            3,
+            "the proposal and the read complete long before their timeout"
+        );
         cluster.settle();
     }
 }
@@ -233,14 +237,22 @@ fn proposals_whose_entries_were_overwritten_are_retried() {
             cluster.clients.propose(&mut cluster.nodes[(old + 1) % 3], false);
         }
         cluster.run(590, 0);
-        assert_eq!(cluster.clients.counted("proposals succeeded"), 20, "the majority serves");
+        assert_eq!(
+            cluster.clients.counted("proposals succeeded"),
+            20,
+            "the majority commits the follower's proposals"
+        );
         assert_eq!(cluster.clients.counted("reads served"), 0, "an isolated node serves no read");
         cluster.run(400, 0);
-        assert_eq!(cluster.clients.counted("proposals succeeded"), 30, "all complete, seed {seed}");
+        assert_eq!(
+            cluster.clients.counted("proposals succeeded"),
+            30,
+            "all proposals succeed after the partition heals, seed {seed}"
+        );
         assert_eq!(cluster.clients.counted("reads served"), 10);
         let retried: u64 =
             cluster.nodes.iter().map(|node| node.replica.status().metrics.proposals_retried).sum();
-        assert!(retried >= 10, "the replaced ones were made again");
+        assert!(retried >= 10, "the overwritten proposals are retried");
         cluster.settle();
     }
 }

@@ -63,7 +63,7 @@ fn a_follower_rejects_new_proposals_while_the_leader_is_overloaded() {
     assert_eq!(driver.outcomes(), [(2, Err(ProposeError::Overloaded))]);
     driver.tick(20);
     driver.turn(vec![propose(3, key(), 7, false)]);
-    assert_eq!(driver.outcomes(), [], "it may have recovered by now");
+    assert_eq!(driver.outcomes(), [], "proposals are accepted again after the retry delay");
 }
 
 /// After a proposal has been sent to the leader, it may be in the log. So the follower never
@@ -77,9 +77,9 @@ fn retries_to_an_overloaded_leader_back_off_exponentially() {
     for least in [10, 20, 40, 80] {
         driver.turn(vec![respond(PEER, ticket, ForwardResponse::Overloaded)]);
         driver.tick(least - 1);
-        assert_eq!(driver.forwarded(), [], "not before {least} ticks");
+        assert_eq!(driver.forwarded(), [], "the retry waits at least {least} ticks");
         driver.tick(least + 1);
-        assert_eq!(driver.forwarded().len(), 1, "twice as many at most");
+        assert_eq!(driver.forwarded().len(), 1, "the retry waits at most twice the minimum delay");
     }
     assert_eq!(driver.outcomes(), []);
     // When the follower learns of a new leader, it forwards the refused proposal again immediately,
@@ -89,5 +89,9 @@ fn retries_to_an_overloaded_leader_back_off_exponentially() {
     driver.turn(vec![raft(NodeId::new(3), 2, heartbeat)]);
     assert_eq!(driver.forwarded().len(), 1);
     driver.turn(vec![propose(2, key(), 6, false)]);
-    assert_eq!((driver.forwarded().len(), driver.outcomes()), (1, vec![]), "nor to refuse anybody");
+    assert_eq!(
+        (driver.forwarded().len(), driver.outcomes()),
+        (1, vec![]),
+        "a new proposal is forwarded to the new leader, not rejected"
+    );
 }

@@ -68,7 +68,7 @@ fn pending_proposals_are_bounded_by_count_and_bytes() {
         assert_eq!(
             driver.outcomes(),
             [no_leader(1), no_leader(2), no_leader(3)],
-            "none of them ever left"
+            "proposals that were never forwarded time out with NoLeader"
         );
         let status = driver.replica.status();
         assert_eq!((status.pending_len, status.pending_bytes), (0, 0));
@@ -185,7 +185,11 @@ fn a_caller_can_set_a_shorter_timeout() {
     let no_leader = |n| (n, Err(ProposeError::NoLeader { leader: None }));
     assert_eq!(driver.outcomes(), [no_leader(2), no_leader(3)]);
     driver.tick(700);
-    assert_eq!(driver.outcomes(), [no_leader(1)], "the others are still waiting");
+    assert_eq!(
+        driver.outcomes(),
+        [no_leader(1)],
+        "the proposal with the default timeout expires later"
+    );
 
     let mut driver = SingleNode::follower(|config| config.forward_retry_ticks = 10_000);
     driver.turn(vec![impatient(1, 5), impatient(2, 6)]);
@@ -193,7 +197,11 @@ fn a_caller_can_set_a_shorter_timeout() {
     driver.turn(vec![respond(PEER, sent[0].1, proposal_response(5))]);
     assert_eq!(driver.outcomes(), [(1, Ok(5))]);
     driver.tick(300);
-    assert_eq!(driver.outcomes(), [(2, Err(ProposeError::TimedOut))], "it was sent");
+    assert_eq!(
+        driver.outcomes(),
+        [(2, Err(ProposeError::TimedOut))],
+        "a forwarded proposal fails with TimedOut, not NoLeader"
+    );
     assert_eq!(driver.replica.status().pending_len, 0);
 }
 
@@ -212,7 +220,7 @@ fn forward_messages_are_bounded_in_size() {
     assert_eq!(
         sizes,
         [3, 3, 1],
-        "seventeen bytes each: a message is closed once it reaches its bound"
+        "a message is closed once it reaches 40 bytes, at 17 bytes per proposal"
     );
 }
 
@@ -228,7 +236,7 @@ fn proposals_without_a_request_id_use_the_node_session() {
     assert_eq!(
         (sent.len(), opening.kind),
         (1, CommandKind::OpenSession),
-        "nothing but the opening leaves"
+        "only OpenSession is forwarded until the session is open"
     );
     driver.turn(vec![respond(PEER, sent[0].1, proposal_response(0))]);
     let ids = |sent: &[(NodeId, Ticket, Bytes)]| -> Vec<(u128, u64, u64)> {
@@ -243,9 +251,17 @@ fn proposals_without_a_request_id_use_the_node_session() {
     let sent = driver.forwarded();
     assert_eq!(ids(&sent), [(77, 1, 0), (77, 2, 0), (77, 3, 0)]);
     driver.turn(vec![respond(PEER, sent[1].1, proposal_response(0)), propose(4, None, 4, false)]);
-    assert_eq!(ids(&driver.forwarded()), [(77, 4, 0)], "the first is still pending");
+    assert_eq!(
+        ids(&driver.forwarded()),
+        [(77, 4, 0)],
+        "nothing is acknowledged while sequence 1 is pending"
+    );
     driver.turn(vec![respond(PEER, sent[0].1, proposal_response(0)), propose(5, None, 5, false)]);
-    assert_eq!(ids(&driver.forwarded()), [(77, 5, 2)], "the first two are");
+    assert_eq!(
+        ids(&driver.forwarded()),
+        [(77, 5, 2)],
+        "sequences 1 and 2 are acknowledged once both complete"
+    );
 }
 
 #[test]
@@ -338,8 +354,12 @@ fn a_duplicate_forward_is_not_appended_twice() {
     let before = driver.replica.raft().last().index.0;
     driver.turn(vec![forward(8), forward(8)]);
     driver.turn(vec![forward(8)]);
-    assert_eq!(driver.replica.raft().last().index.0, before + 1, "it waits already");
-    assert_eq!(replied(&mut driver), [], "and completes once it is applied");
+    assert_eq!(
+        driver.replica.raft().last().index.0,
+        before + 1,
+        "a duplicate of a pending forward is not appended"
+    );
+    assert_eq!(replied(&mut driver), [], "no response is sent before the entry is applied");
     driver.apply();
     assert_eq!(replied(&mut driver), [Ticket(8)]);
     // If the response is lost, the peer forwards the proposal again. The leader appends it again,

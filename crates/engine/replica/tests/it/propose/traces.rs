@@ -29,8 +29,11 @@ fn the_leader_records_each_step_of_a_proposal() {
     ];
     assert_eq!(kinds, expected.iter().collect::<Vec<_>>());
     assert!(steps.is_sorted_by_key(|step| step.at_us));
-    assert!(steps.last().unwrap().at_us >= 1_000, "the write took a turn");
-    assert_eq!(driver.responses[1].1.trace, None, "nobody asked");
+    assert!(
+        steps.last().unwrap().at_us >= 1_000,
+        "the trace includes the turn that the write took"
+    );
+    assert_eq!(driver.responses[1].1.trace, None, "a proposal without `explain` has no trace");
 }
 
 #[test]
@@ -69,7 +72,7 @@ fn the_leader_traces_a_proposal_until_all_nodes_have_its_entry() {
     assert_eq!(
         (driver.responses.len(), driver.traces.len()),
         (2, 0),
-        "completed, and one node is missing"
+        "both proposals complete, but no trace is emitted while node 3 lacks the entry"
     );
     driver.turn(vec![acknowledge(NodeId::new(3))]);
     let [LeaderTrace { traceparent, baggage, trace }] = &driver.traces[..] else {

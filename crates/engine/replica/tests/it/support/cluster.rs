@@ -402,7 +402,10 @@ impl Cluster {
                 status.pending_len <= 21,
                 "local proposals are bounded, with the opening of the own session"
             );
-            assert!(status.forwarded_len <= 10 && status.reads_len <= 10, "what waits is bounded");
+            assert!(
+                status.forwarded_len <= 10 && status.reads_len <= 10,
+                "pending forwards and reads are bounded"
+            );
         }
         for effect in effects {
             self.carry_out(at, effect);

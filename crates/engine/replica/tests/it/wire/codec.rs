@@ -355,8 +355,14 @@ fn unknown_envelope_fields_are_skipped_and_misordered_ones_rejected() {
     let body_at = bytes.len() - known.body.len() - 1;
     let with = |field: &[u8]| Bytes::from([&bytes[..body_at], field, &bytes[body_at..]].concat());
     assert_eq!(CommandEnvelope::decode(&with(&[200, 2, 0, 1, 2])).as_ref(), Ok(known));
-    assert!(CommandEnvelope::decode(&with(&[3, 1, 0, b'x'])).is_err(), "a duplicate field");
-    assert!(CommandEnvelope::decode(&with(&[200, 255, 255, 1])).is_err(), "a field beyond the end");
+    assert!(
+        CommandEnvelope::decode(&with(&[3, 1, 0, b'x'])).is_err(),
+        "a duplicate field is rejected"
+    );
+    assert!(
+        CommandEnvelope::decode(&with(&[200, 255, 255, 1])).is_err(),
+        "a field that extends past the end of the input is rejected"
+    );
 }
 
 #[test]
@@ -433,7 +439,7 @@ fn damaged_bytes_never_panic() {
                 && !matches!(message, PeerMessage::Raft(_))
             {
                 let again = wire::encode(&message).1;
-                assert_eq!(wire::decode(kind, again), Ok(message), "what was read can be written");
+                assert_eq!(wire::decode(kind, again), Ok(message), "a decoded message round-trips");
             }
         }
     };

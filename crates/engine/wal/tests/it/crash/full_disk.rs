@@ -207,7 +207,10 @@ fn install_on_a_full_disk_is_retried_and_crash_safe() {
             }
         }
     }
-    assert!(refusals >= 3, "the segment's file, its space, and the file LOG: {refusals}");
+    assert!(
+        refusals >= 3,
+        "a full disk fails the segment's creation, its allocation and the LOG file: {refusals}"
+    );
 }
 
 /// On a full disk, compaction cannot record the new beginning of the log. It then removes older

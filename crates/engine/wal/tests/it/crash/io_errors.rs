@@ -68,7 +68,10 @@ fn a_failed_sync_within_a_rotation_poisons_the_log() {
             poisoned += 1;
         }
     }
-    assert_eq!(poisoned, 5, "old segment, new segment, names, seal, and the batch itself");
+    assert_eq!(
+        poisoned, 5,
+        "each failed sync poisons the log: old segment, new segment, directory, seal, batch"
+    );
 }
 
 #[test]
@@ -90,7 +93,7 @@ fn full_disk_is_not_fatal_and_votes_still_fit() {
     assert_eq!(log.last(), EntryId::new(1, last));
     assert!(
         !disk.names().iter().any(|name| name.ends_with(".tmp")),
-        "what was taken of the last space is given back"
+        "the failed write leaves no temporary file"
     );
     // Reuse the write number of the failed write. A vote still fits on the full disk, because each
     // segment reserves space for hard state.

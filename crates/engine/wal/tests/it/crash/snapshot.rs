@@ -133,8 +133,11 @@ impl Model {
         let before = log.base();
         let through = Index(rng.between(snapshot.index.0 / 2, snapshot.index.0));
         let base = log.compact(through, &[])?;
-        assert!(base.index <= through || base == before, "no more is compacted than was said");
-        assert!(base.index >= before.index, "what is compacted does not come back");
+        assert!(
+            base.index <= through || base == before,
+            "compaction stops at or before the requested index"
+        );
+        assert!(base.index >= before.index, "the base of the log never decreases");
         Ok(())
     }
 
@@ -210,7 +213,7 @@ impl Model {
         let last = snapshot.map(|(last, _)| last);
         assert!(
             last.map(|last| last.index) >= self.snapshot.map(|last| last.index),
-            "a finished snapshot stays"
+            "a finished snapshot is never lost"
         );
         let committed = self.committed.max(last.map_or(1, |last| last.index.0));
         let found = found.clone();

@@ -128,7 +128,7 @@ fn a_log_opens_after_a_partly_recorded_shutdown() {
 fn older_or_missing_peers_file_is_detected() {
     let (before, disk) = stopped_twice();
     put_back(&disk, &before, "PEERS");
-    assert!(identity(&disk).is_ok(), "alone it looks whole");
+    assert!(identity(&disk).is_ok(), "the identity check alone accepts the older PEERS file");
     check_refused(&disk, "lacks peers that were known");
     disk.delete("PEERS");
     assert!(matches!(identity(&disk), Err(LogError::Corrupt { file, .. }) if file == "PEERS"));
@@ -158,7 +158,7 @@ fn closed_is_removed_by_the_first_change() {
     disk.crash_keeping_all();
     assert!(
         FILES.iter().all(|name| disk.contents(name).is_some()),
-        "to open a log changes nothing of it"
+        "opening the log removes no file"
     );
     let change: [fn(&mut Log<SimDisk>, &SimDisk); 3] = [
         |log, _| persist(log, 1, None, &commands(100, 15..=15)).unwrap(),

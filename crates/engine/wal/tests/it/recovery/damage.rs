@@ -346,7 +346,7 @@ fn lost_sync_is_detected_if_later_batches_exist() {
                     .collect();
                 assert!(
                     entries.starts_with(&stored.tail),
-                    "what opens is a part of what was written"
+                    "the recovered log is a prefix of the written entries"
                 );
             }
             Err(error) => {

@@ -308,7 +308,10 @@ fn random_damage_never_loses_data_silently() {
     let received = directories
         .iter()
         .filter(|directory| directory.files.keys().any(|name| name.ends_with(".received")));
-    assert!(compacted.count() > 2 && received.count() > 2, "the directories are too plain");
+    assert!(
+        compacted.count() > 2 && received.count() > 2,
+        "the samples include over two compacted logs and over two received snapshots"
+    );
     let table = run(&directories, 1000, 1, 1);
     table.print("1,000 single damages to nodes that were stopped in order");
     for outcome in ["Intact", "Warned", "NeedsRepair", "Refused"] {
@@ -354,26 +357,29 @@ fn oracle_detects_truncated_forgetful_and_rolled_back_logs() {
     assert_eq!(truth.check(&made(true, &truth.entries[1..]), SEGMENT_BYTES), Ok(Outcome::Intact));
     assert!(
         check(&made(true, &truth.entries[1..5]), &truth).contains("entries are gone"),
-        "cut at damage"
+        "the oracle detects a truncated log"
     );
     assert!(
         check(&made(false, &truth.entries[1..]), &truth).contains("went back"),
-        "a forgotten vote"
+        "the oracle detects a lost vote"
     );
     let mut other = truth.entries.clone();
     other[4].timestamp_ms += 1;
     assert!(
         check(&made(true, &other[1..]), &truth).contains("holds something else"),
-        "wrong bytes"
+        "the oracle detects a modified entry"
     );
     let mut terms = truth.clone();
     terms.entries[8].id = EntryId::new(2, 9);
-    assert!(check(&made(true, &truth.entries[1..]), &terms).contains("gone"), "another id");
+    assert!(
+        check(&made(true, &truth.entries[1..]), &terms).contains("gone"),
+        "the oracle detects an entry with another term"
+    );
     let mut peers = truth.clone();
     peers.peers.insert(2, 2);
     assert!(
         check(&made(true, &truth.entries[1..]), &peers).contains("forgotten"),
-        "a forgotten peer"
+        "the oracle detects a lost peer"
     );
 }
 

@@ -257,7 +257,7 @@ fn a_repaired_entry_is_served_and_stays_repaired_and_its_record_may_be_damaged_a
     flip(&disk, &[place(&disk, "command 2:6"), place(&disk, "command 3:12")]);
     let (mut log, stored) = open_damaged(&disk, SEGMENT_BYTES).unwrap();
     assert_eq!(stored.damaged, [EntryId::new(2, 6), EntryId::new(3, 12)]);
-    assert!(log.plan(Index(6), Index(6), 100).is_none(), "what is lost is not served");
+    assert!(log.plan(Index(6), Index(6), 100).is_none(), "a damaged entry is not served");
     let entry = truth.entries[5].clone();
     let content = WriteRequest {
         number: WriteNumber(1),
@@ -386,7 +386,7 @@ fn lost_snapshot_is_reported_and_replaced_without_truncation() {
         }
         assert!(
             matches!(open(&disk, 4096), Err(LogError::Corrupt { .. })),
-            "refused unless peers may help"
+            "a log with a lost snapshot does not open unless repair from peers is allowed"
         );
         let known = if at == len { base } else { EntryId::new(1, 30) };
         let (log, stored) = open_damaged(&disk, 4096).unwrap();
@@ -414,7 +414,7 @@ fn lost_snapshot_is_reported_and_replaced_without_truncation() {
         assert_eq!(
             (log.base(), log.last()),
             (last, EntryId::new(1, 40)),
-            "later entries were acknowledged"
+            "installing the snapshot keeps the acknowledged entries after it"
         );
         drop(log);
         disk.crash_losing_all();

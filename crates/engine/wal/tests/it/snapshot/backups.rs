@@ -105,5 +105,9 @@ fn a_new_log_begins_with_the_state_of_the_backup() {
     let disk = SimDisk::new(Rng::new(4));
     let refused = restore(&open(&damaged).unwrap(), &disk, &plan);
     assert!(matches!(refused, Err(LogError::Corrupt { .. })), "{refused:?}");
-    assert_eq!(owner_of(&disk).unwrap(), None, "no node starts there");
+    assert_eq!(
+        owner_of(&disk).unwrap(),
+        None,
+        "a failed restore leaves a directory without an identity"
+    );
 }

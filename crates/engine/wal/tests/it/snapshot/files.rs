@@ -109,18 +109,22 @@ fn a_snapshot_arrives_in_chunks_that_are_checked_and_resumed_and_never_mixed() {
     let options = snapshot_options(1);
     let mut arriving = IncomingSnapshot::begin(&disk, options, &chunks[0]).unwrap();
     assert!(arriving.take(1, &chunks[1]).unwrap());
-    assert!(!arriving.take(1, &chunks[1]).unwrap(), "doubled");
-    assert!(!arriving.take(3, &chunks[3]).unwrap(), "too early");
-    assert!(!arriving.take(2, &others[2]).unwrap(), "of another snapshot");
-    assert!(!arriving.take(2, &chunks[3]).unwrap(), "of another place");
+    assert!(!arriving.take(1, &chunks[1]).unwrap(), "a duplicate chunk is ignored");
+    assert!(!arriving.take(3, &chunks[3]).unwrap(), "an out-of-order chunk is ignored");
+    assert!(!arriving.take(2, &others[2]).unwrap(), "a chunk of another snapshot is ignored");
+    assert!(!arriving.take(2, &chunks[3]).unwrap(), "a chunk with the wrong number is ignored");
     let mut damaged = chunks[2].to_vec();
     damaged[20] ^= 1;
-    assert!(!arriving.take(2, &damaged.into()).unwrap(), "damaged");
+    assert!(!arriving.take(2, &damaged.into()).unwrap(), "a damaged chunk is ignored");
     assert!(arriving.take(2, &chunks[2]).unwrap() && arriving.next() == 3);
     drop(arriving);
 
     let mut resumed = IncomingSnapshot::begin(&disk, options, &chunks[0]).unwrap();
-    assert_eq!((resumed.next(), resumed.name().last), (3, last), "what was there is kept");
+    assert_eq!(
+        (resumed.next(), resumed.name().last),
+        (3, last),
+        "a resumed transfer keeps the received chunks"
+    );
     for number in 3..resumed.chunks() {
         assert!(resumed.take(number, &chunks[usize::try_from(number).unwrap()]).unwrap());
     }
@@ -130,7 +134,7 @@ fn a_snapshot_arrives_in_chunks_that_are_checked_and_resumed_and_never_mixed() {
     assert_eq!(fresh.next(), 1, "another snapshot starts with its first chunk");
     drop(fresh);
     let again = IncomingSnapshot::begin(&disk, options, &chunks[0]).unwrap();
-    assert_eq!(again.next(), 1, "and so does the first one after it");
+    assert_eq!(again.next(), 1, "the first snapshot starts over after another one has replaced it");
     drop(again);
     incoming::remove(&disk).unwrap();
     incoming::remove(&disk).unwrap();
@@ -172,7 +176,7 @@ fn compaction_keeps_needed_entries_and_reports_the_rest() {
     assert_eq!(
         log.compact(LAST.index, &[]).unwrap(),
         base,
-        "nothing more goes without a newer snapshot"
+        "compacting again to the same index changes nothing"
     );
 
     let newer = EntryId::new(1, 14);

@@ -94,7 +94,7 @@ fn shared_values() -> Value {
     }
     json!({
         "description": described(
-            "Text for people.",
+            "A human-readable description.",
             json!({ "type": "string", "maxLength": MAX_DESCRIPTION_BYTES }),
         ),
         "tags": described("Labels for your own use.", unique(list(tag, 0..=MAX_TAGS))),
@@ -109,11 +109,11 @@ fn shared_values() -> Value {
         ),
         "after": described("Timers, by duration (`15m`, or milliseconds) or by name.", timers),
         "transitions": described(
-            "A target, a transition, or a list of which the first permitted one is taken.",
+            "A target, a transition, or a list of which the first enabled one is taken.",
             either([string(), shared("transition"), alternatives]),
         ),
         "assignments": described(
-            "A table with an expression for each field to update, or a list of tables that are applied in turn.",
+            "A table with an expression for each field to update, or a list of tables that are applied in order.",
             one_or_list(shared("assignment"), 0..=MAX_TABLES),
         ),
         "assignment": described(

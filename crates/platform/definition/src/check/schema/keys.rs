@@ -116,7 +116,7 @@ tables! {
         format: json!({ "const": 1 }),
         /// The name of the machine.
         machine: matching(NAME),
-        /// Increase it with every change.
+        /// The version of the definition. Increase it with every change.
         version: positive(),
         /// The state in which instances start.
         initial: string(),
@@ -144,9 +144,9 @@ tables! {
         after: shared("after"),
         /// Transitions without an event, taken as soon as their guard is true.
         always: shared("transitions"),
-        /// Assignments, `append`, `send` and `spawn` for when an instance is created.
+        /// Assignments, `append`, `send` and `spawn` that run when an instance is created.
         entry: shared("actions"),
-        /// Assignments, `append`, `send` and `spawn` for when an instance ends.
+        /// Assignments, `append`, `send` and `spawn` that run when an instance ends.
         exit: shared("actions"),
         /// A task or a child machine, or a list of them, that runs until the instance ends.
         invoke: one_or_list(shared("invoke"), 1..=MAX_INVOCATIONS_PER_STATE),
@@ -179,9 +179,9 @@ tables! {
         /// Transitions that are taken when a final child is entered, when all regions are in one, or
         /// in a state without children, when all its invocations are done or its compensation has finished.
         on_done as "onDone": shared("transitions"),
-        /// Assignments, `append`, `send` and `spawn` for when the state is entered.
+        /// Assignments, `append`, `send` and `spawn` that run when the state is entered.
         entry: shared("actions"),
-        /// Assignments, `append`, `send` and `spawn` for when the state is left.
+        /// Assignments, `append`, `send` and `spawn` that run when the state is exited.
         exit: shared("actions"),
         /// The maximum time in this state: a duration such as `15m`, or an expression.
         timeout: string(),
@@ -194,9 +194,9 @@ tables! {
         invoke: one_or_list(shared("invoke"), 1..=MAX_INVOCATIONS_PER_STATE),
         /// Wait for cancelled work, and then undo all logged invocations, or those with these names.
         compensate: either([json!({ "const": true }), json!({ "type": "array", "items": matching(NAME) })]),
-        /// Keep all effects in the undo log for good when the state is entered.
+        /// Clear the undo log when the state is entered, so that earlier effects are permanent.
         commit: boolean(),
-        /// For a final state: what the parent of the instance gets.
+        /// The output of a final state, which the parent of the instance receives.
         output: shared("expressions"),
         /// Marks a final state as a failure: a code, or a table with `code` and `message`.
         error: either([string(), shared("error")]),
@@ -221,7 +221,7 @@ tables! {
         /// The type of the items.
         items: either([shared("type"), shared("item")]),
         retention: shared("retention"),
-        /// Whoever appends without a transition must have one of these roles.
+        /// A caller that appends outside a transition must have one of these roles.
         roles: list(string(), 1..=MAX_ROLES),
     }
     rules { "required": ["items"] }
@@ -260,18 +260,18 @@ tables! {
     /// The settings of a task.
     TaskTable("a task") {
         description: shared("description"),
-        /// The fields that a handler gets. By default, they follow from `invoke`.
+        /// The fields that a handler receives. By default, they are inferred from `invoke`.
         input: shared("fields"),
         /// The fields that a handler returns. Others are ignored.
         output: shared("fields"),
         retry: shared("retry"),
-        /// The longest that one attempt may run; `10m` by default.
+        /// The maximum duration of one attempt; `10m` by default.
         timeout: shared("duration"),
-        /// How long a silent worker keeps the task; `30s` by default.
+        /// How long a worker keeps the task without a heartbeat; `30s` by default.
         lease: shared("duration"),
         /// An integer expression. Higher values run first.
         priority: string(),
-        /// A string or integer expression. Different keys take turns.
+        /// A string or integer expression. Tasks are scheduled fairly across keys.
         key: string(),
         concurrency: shared("concurrency"),
         rate: shared("rate"),
@@ -280,17 +280,17 @@ tables! {
     }
     unsupported &["onError"];
 
-    /// How a failed attempt is repeated.
+    /// The retry policy for failed attempts.
     RetryTable("`retry`") {
         /// The number of attempts, including the first; 5 by default.
         attempts: shared("count"),
-        /// The first wait, which doubles each time; `1s` by default.
+        /// The initial backoff, which doubles each time; `1s` by default.
         delay: shared("duration"),
-        /// The longest wait; `5m` by default.
+        /// The maximum backoff; `5m` by default.
         max_delay as "maxDelay": shared("duration"),
     }
 
-    /// How many of these tasks may run at once.
+    /// How many of these tasks may run concurrently.
     ConcurrencyTable("`concurrency`") {
         /// The limit over all keys.
         max: shared("count"),
@@ -330,26 +330,26 @@ tables! {
         undo: matching(NAME),
         /// Let the invocation run again while its earlier items are in the undo log.
         accumulate: boolean(),
-        /// How many items may run at once.
+        /// How many items may run concurrently.
         max_concurrency as "maxConcurrency": positive_up_to(MAX_FAN_OUT_ITEMS),
-        /// If false, all items run, and `onDone` gets the outcome of each.
+        /// If false, all items run, and `onDone` receives the outcome of each.
         fail_fast as "failFast": boolean(),
-        /// A CEL expression for the id of a child. By default, one that never repeats.
+        /// A CEL expression for the id of a child. By default, a unique id is generated.
         id: string(),
         /// The fields that the parent reads from the output of a child.
         output: shared("fields"),
         /// The event that cancels a child. The default is `cancel`.
         cancel_event as "cancelEvent": string(),
-        /// Let children run on, instead of cancelling them.
+        /// Let children keep running, instead of cancelling them.
         abandon: boolean(),
     }
     rules { "oneOf": [{ "required": ["task"] }, { "required": ["machine"] }] }
     // The settings of the task are easily put here by mistake.
     unsupported TaskTable::KEYS.known;
 
-    /// The failure that the parent of an instance gets, or the reason why a guard rejects an event.
+    /// The failure that the parent of an instance receives, or the reason why a guard rejects an event.
     ErrorTable("`error`") {
-        /// What the parent's guards or the caller compare.
+        /// The error code, which the parent's guards or the caller can compare.
         code: string(),
         /// A CEL expression for the message.
         message: string(),
@@ -430,7 +430,7 @@ tables! {
         meta: shared("meta"),
         /// A CEL expression that must be true.
         guard: string(),
-        /// What the caller is told if the guard is false: a code, or a table with `code` and `message`.
+        /// The error for the caller if the guard is false: a code, or a table with `code` and `message`.
         error: either([string(), shared("error")]),
         /// Updates of the context.
         assign: shared("assignments"),
@@ -439,7 +439,7 @@ tables! {
         spawn: shared("spawn"),
         /// The caller must have one of these roles. Only under `on`.
         roles: list(string(), 1..=MAX_ROLES),
-        /// Leave the state and enter it again, even if the target is the state itself or a
+        /// Exit the state and enter it again, even if the target is the state itself or a
         /// descendant.
         reenter: boolean(),
     }

@@ -25,7 +25,7 @@ groups:
         for: 1m
         labels: { severity: critical }
         annotations:
-          summary: "A node's disk is full, or has no room for a snapshot that the node needs. The node accepts no writes and cannot lead."
+          summary: "A node's disk is full, or has no space for a snapshot that the node needs. The node accepts no writes and cannot lead."
           cause: "The disk is too small, or other files are filling it."
           action: "Free up space or grow the disk. The node resumes without a restart."
 
@@ -269,5 +269,5 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "A task queue keeps growing, and its oldest ready task has waited for more than ten minutes."
-          cause: "The workers are too few or too slow, or the tasks are held back by a limit or by the order of their key."
+          cause: "The workers are too few or too slow, or the tasks are blocked by a limit or by the order of their key."
           action: "Run `quorate task queues MACHINE`. Start more workers, or raise the limits with `quorate task limit`."

@@ -190,7 +190,7 @@ fn log(out: &mut Writer<'_>, metrics: &Metrics, status: &NodeStatus) -> fmt::Res
     out.histogram("quorate_fsync", "Latency of log fsyncs", &metrics.fsync)?;
     out.gauge(
         "quorate_disk_full",
-        "1 while the disk is full and this node accepts no writes, or has no room for a snapshot that it needs",
+        "1 while the disk is full and this node accepts no writes, or has no space for a snapshot that it needs",
         status.disk_full || status.storage.snapshot_needs_bytes.is_some(),
     )?;
     out.gauge(
@@ -274,15 +274,19 @@ fn snapshots(
     )?;
     let storage = &status.storage;
     out.gauge("quorate_disk_size_bytes", "Size of the data directory's disk", storage.total_bytes)?;
-    out.gauge("quorate_disk_available_bytes", "Free space on that disk", storage.available_bytes)?;
+    out.gauge(
+        "quorate_disk_available_bytes",
+        "Free space on the data directory's disk",
+        storage.available_bytes,
+    )?;
     out.gauge(
         "quorate_disk_reserved_bytes",
-        "The watermark: the least free space with which the node wants new work",
+        "The watermark: the free space below which the node asks the cluster to reject new work",
         storage.reserved_bytes,
     )?;
     out.histogram(
         "quorate_snapshot_pause",
-        "Time for which taking a snapshot held up commands",
+        "Time for which taking a snapshot blocked commands",
         &metrics.snapshot_pause,
     )?;
     out.histogram(

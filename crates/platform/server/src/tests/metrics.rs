@@ -42,7 +42,7 @@ max by (machine, state) (quorate_state_instances)
 max by (machine, from, event, to) (rate(quorate_transitions_total[5m]))
 ```
 
-- The counters of machines are replicated, and do not start again with a node. One that
+- The counters of machines are replicated, and do not reset on a restart. A node that
   catches up counts the entries that it has missed, so its rate has a brief peak; `min` hides it.
 - Steps of a transaction that is rolled back do not count, nor do retries that get a cached reply.
   Requests that are refused before they reach the log are not in `quorate_rejections_total`.

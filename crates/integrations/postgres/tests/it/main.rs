@@ -3,6 +3,7 @@
 #![allow(clippy::unwrap_used)]
 
 mod faults;
+mod guide;
 mod interop;
 mod mirror;
 mod outbox;

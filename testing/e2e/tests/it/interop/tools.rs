@@ -24,9 +24,15 @@ pub(super) fn script(name: &str) -> PathBuf {
 
 /// The first code block in `language` on a page of the documentation.
 pub(super) fn documented(page: &str, language: &str) -> String {
+    all_documented(page, language).swap_remove(0)
+}
+
+/// All code blocks in `language` on a page of the documentation, which must have at least one.
+pub(super) fn all_documented(page: &str, language: &str) -> Vec<String> {
     let text = std::fs::read_to_string(repository().join("docs").join(page)).unwrap();
-    let (_, rest) = text.split_once(&format!("```{language}\n")).expect("the page has the block");
-    rest.split_once("```").unwrap().0.to_owned()
+    let fence = format!("```{language}\n");
+    assert!(text.contains(&fence), "{page} has no {language} block");
+    text.split(&fence).skip(1).map(|rest| rest.split_once("```").unwrap().0.to_owned()).collect()
 }
 
 pub(super) fn python() -> Command {

@@ -1,7 +1,8 @@
 //! Bug patches: classic protocol bugs, kept in `testing/verify/bugs` to show that the checks can
 //! fail.
 //!
-//! A patch is a header followed by a unified diff of one file, normally without context lines:
+//! A patch is a header followed by a unified diff of one file, normally without context lines. It
+//! makes its mistake only if `BUG` is true:
 //!
 //! ```text
 //! Bug: A leader commits an entry of an earlier term by counting its replicas.
@@ -15,18 +16,26 @@
 //! +++ b/crates/engine/raft/src/replication/leader.rs
 //! @@ -272,1 +272,1 @@
 //! -        if held > self.commit && is_own {
-//! +        if held > self.commit {
+//! +        if held > self.commit && (is_own || BUG) {
 //! ```
 //!
 //! `Check` is part of the message with which the simulator must fail, and `Seeds` are known to
 //! cause it. With `Checker: swarm`, `quorate-swarm` must fail instead, and with `Checker: store` the
 //! crash test of `quorate-store`. That field and the two `Explore` fields are optional. Hunks are
 //! located by their text, so a patch survives changes to the lines around it.
+//!
+//! All patches are applied together, so that one build serves them all. `BUG` becomes an expression
+//! that is true if the environment variable [`SWITCH`] has the name of the patch.
 
+use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
 use std::fs;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, bail, ensure};
+
+/// The environment variable that names the bug which a patched program has.
+pub const SWITCH: &str = "QUORATE_BUG";
 
 /// One deliberate bug, and how it must be caught.
 #[derive(Clone, Debug)]
@@ -47,11 +56,11 @@ pub struct BugPatch {
 }
 
 /// The program that must catch a bug.
-#[derive(Copy, Clone, Debug)]
+#[derive(Copy, Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Checker {
     /// `quorate-verify sweep`, which simulates a cluster.
     Simulator,
-    /// `quorate-swarm --no-model`, so that a property must catch the bug by itself.
+    /// `quorate-swarm`, which sends random commands to one state machine.
     Swarm,
     /// The test of `quorate-store` that crashes the real store at every point of a script.
     Store,
@@ -67,7 +76,7 @@ impl BugPatch {
     /// Parses the text of a patch file.
     ///
     /// # Errors
-    /// If a header field is missing, or the diff is invalid or changes several files.
+    /// If a header field is missing, or the diff is invalid, changes several files or lacks `BUG`.
     pub fn parse(name: &str, text: &str) -> anyhow::Result<BugPatch> {
         let (header, diff) = text.split_once("\n--- a/").context("missing diff")?;
         let field = |key: &str| {
@@ -86,13 +95,17 @@ impl BugPatch {
 
         ensure!(!diff.contains("\n--- a/"), "a patch must change a single file");
         let file = diff.lines().next().unwrap_or_default().into();
+        let is_on = format!(
+            "({{ static IS_ON: std::sync::LazyLock<bool> = std::sync::LazyLock::new(|| \
+             std::env::var({SWITCH:?}).is_ok_and(|bug| bug == {name:?})); *IS_ON }})"
+        );
         let mut hunks = Vec::new();
         for body in diff.split("\n@@").skip(1) {
             let mut hunk = Hunk::default();
             for line in body.lines().skip(1) {
                 match line.split_at_checked(1).unwrap_or((" ", "")) {
                     ("-", text) => hunk.old.push(text.into()),
-                    ("+", text) => hunk.new.push(text.into()),
+                    ("+", text) => hunk.new.push(text.replace("BUG", &is_on)),
                     (" ", text) => {
                         hunk.old.push(text.into());
                         hunk.new.push(text.into());
@@ -104,6 +117,7 @@ impl BugPatch {
             hunks.push(hunk);
         }
         ensure!(!hunks.is_empty(), "the diff has no hunks");
+        ensure!(diff.contains("BUG"), "the mistake must depend on `BUG`");
         let checker = match field("Checker").as_deref() {
             Ok("swarm") => Checker::Swarm,
             Ok("store") => Checker::Store,
@@ -160,6 +174,27 @@ impl BugPatch {
             text.lines().find(|line| line.starts_with("Seeds: ")).context("missing field Seeds")?;
         Ok(fs::write(&path, text.replacen(old, &format!("Seeds: {seed}"), 1))?)
     }
+}
+
+/// Returns the files that `patches` change, with all their bugs added. The paths are relative to
+/// the workspace root.
+///
+/// # Errors
+/// If a file cannot be read, or a patch does not apply after those before it.
+pub fn apply_all(patches: &[BugPatch]) -> anyhow::Result<BTreeMap<PathBuf, String>> {
+    let mut files = BTreeMap::new();
+    for patch in patches {
+        let source = match files.entry(patch.file.clone()) {
+            Entry::Occupied(entry) => entry.into_mut(),
+            Entry::Vacant(entry) => {
+                entry.insert(fs::read_to_string(workspace_root().join(&patch.file)).with_context(
+                    || format!("{}: cannot read {}", patch.name, patch.file.display()),
+                )?)
+            }
+        };
+        *source = patch.apply(source)?;
+    }
+    Ok(files)
 }
 
 /// The root of the source tree from which this crate was built.

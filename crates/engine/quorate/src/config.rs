@@ -60,7 +60,8 @@ pub struct Config {
     pub heartbeat: Duration,
     /// How strongly this node is preferred as leader, from 0 to 100. While the cluster is idle,
     /// leadership moves to a healthy, up-to-date voter with a higher priority. A node with priority
-    /// 0 only leads if no other node can.
+    /// 0 only leads if no other node can. A node that fails as leader loses its priority; see
+    /// [`NodeStatus::priority`](crate::NodeStatus::priority).
     ///
     /// Defaults to 100. Proposals wait briefly during each move.
     pub priority: u8,

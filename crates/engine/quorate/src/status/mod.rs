@@ -56,7 +56,9 @@ pub struct NodeStatus {
     /// Whether the node is a voter rather than a learner. A promotion shows only once its joint
     /// consensus is over: until then, a new voter cannot make up for the loss of an old one.
     pub voter: bool,
-    /// The value of [`Config::priority`](crate::Config::priority).
+    /// The value of [`Config::priority`](crate::Config::priority). It is 0 after the node has
+    /// stepped down because of a stall or lost entries, or has lost the election of a leadership
+    /// transfer, until it leads again or restarts.
     pub priority: u8,
     /// Whether the node is avoiding leadership: for a while after stepping down because it was too
     /// slow, or while its store is damaged.

@@ -4,6 +4,10 @@
 //!
 //! Safety never depends on health. An unhealthy node lets others campaign first, but only a few
 //! times, because it may be the only node that can win (thesis 3.6.1).
+//!
+//! Some faults show only while a node leads or campaigns, so time alone cannot prove that they are
+//! gone. A node that steps down because of a stall or lost entries, or that loses the election of a
+//! transfer, therefore reports priority 0 until it leads again or restarts.
 
 use crate::raft::Raft;
 use crate::role::RoleState;
@@ -19,6 +23,8 @@ pub(crate) struct NodeHealth {
     /// Active after this node gave up leadership because of a disk or network fault. The node
     /// avoids leadership meanwhile.
     pub(crate) cooldown: Backoff,
+    /// Whether this node's last attempt to lead has failed. It reports priority 0 meanwhile.
+    pub(crate) has_failed: bool,
     /// Whether the state machine's storage is damaged. The node avoids leadership meanwhile.
     pub(crate) is_state_damaged: bool,
     /// Active after a transfer because of priority, damage or a replay, successful or not.
@@ -130,7 +136,7 @@ impl Raft {
     pub(crate) fn health_report(&self) -> PeerHealth {
         let disk_ticks = self.own_disk_ticks();
         PeerHealth {
-            priority: self.config.priority,
+            priority: if self.health.has_failed { 0 } else { self.config.priority },
             disk_ticks: u32::try_from(disk_ticks).unwrap_or(u32::MAX),
             in_cooldown: self.avoids_leadership(),
             // The leader only needs to know that this node cannot help to commit, whatever the
@@ -149,9 +155,15 @@ impl Raft {
     /// Whether to let this election timeout pass, so that a healthier node can campaign first.
     pub(crate) fn skips_election(&mut self) -> bool {
         let alone = self.membership().voters.len() == 1;
-        let unfit = self.avoids_leadership() || self.config.priority == 0;
-        // A replaying node skips only one timeout, because an overload can make all nodes lag.
-        let max_skipped = if unfit { MAX_SKIPPED_ELECTIONS } else { self.is_replaying().into() };
+        let max_skipped = if self.health.cooldown.is_active() {
+            // Go after the nodes of priority 0, or a leader that has failed would succeed itself.
+            2 * MAX_SKIPPED_ELECTIONS
+        } else if self.health.is_state_damaged || self.config.priority == 0 {
+            MAX_SKIPPED_ELECTIONS
+        } else {
+            // A replaying node skips only one timeout, because an overload can make all nodes lag.
+            self.is_replaying().into()
+        };
         let is_candidate = matches!(self.role, RoleState::Candidate(_));
         if alone || is_candidate || self.health.skipped_elections >= max_skipped {
             return false;
@@ -161,7 +173,7 @@ impl Raft {
     }
 }
 
-/// How many election timeouts a node skips while it is in cooldown or has priority 0.
+/// How many election timeouts a node skips if its storage is damaged or its priority is 0.
 const MAX_SKIPPED_ELECTIONS: u64 = 2;
 
 /// An estimate of the disk's write latency.

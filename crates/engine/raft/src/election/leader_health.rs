@@ -108,6 +108,7 @@ impl Raft {
         let stall = self.replaceable_stall(leader);
         if let Some(reason) = stall.or_else(|| self.loses_entries(leader).then_some(ENTRIES_LOST)) {
             self.begin_cooldown();
+            self.health.has_failed = true;
             self.role.expect_leader_mut().health.step_down_reason = Some(reason);
             self.become_follower(None, reason);
         } else if is_transferring {

@@ -71,8 +71,8 @@ impl Raft {
     }
 
     /// Checks the requested successor `to`, which may be this node, or chooses one. The choice
-    /// prefers voters that can take over now, then those that have caught up in applying, then the
-    /// longest log, then the most recent response.
+    /// prefers voters that can take over now, then those that are neither in cooldown nor at priority
+    /// 0, then those that have caught up in applying, the longest log and the most recent response.
     pub(crate) fn choose_successor(&self, to: Option<NodeId>) -> Result<NodeId, AdminRefusal> {
         let RoleState::Leader(leader) = &self.role else {
             return Err(AdminRefusal::NotLeader { leader: self.leader() });
@@ -103,7 +103,8 @@ impl Raft {
             let silent = std::cmp::Reverse(progress.silent_ticks);
             let id = std::cmp::Reverse(**node);
             let applied = progress.applied().min(self.health.recent.commit);
-            (self.can_take_over(leader, **node), applied, progress.matched, silent, id)
+            let is_willing = progress.health.is_none_or(|it| it.priority > 0 && !it.in_cooldown);
+            (self.can_take_over(leader, **node), is_willing, applied, progress.matched, silent, id)
         };
         leader.peers.iter().filter(is_fit).max_by_key(rank).map(|(node, _)| *node)
     }
@@ -235,6 +236,8 @@ impl Raft {
         }
         if self.health_report().may_vote {
             self.on_campaign(CampaignReason::Transfer { round });
+            // The attempt counts as failed until this node has won the election.
+            self.health.has_failed |= matches!(self.role, RoleState::Candidate(_));
         } else {
             self.emit_vote_withheld(self.config.node);
             self.send_heartbeat_response(from, 0, 0);

@@ -332,6 +332,7 @@ impl Raft {
     fn become_leader(&mut self, clocks: BTreeMap<NodeId, u64>) {
         assert!(self.hard_state.vote == Some(self.config.node), "a leader has voted for itself");
         assert!(self.log.damage.is_empty(), "a leader's log is intact");
+        self.health.has_failed = false;
         self.role = RoleState::Leader(Box::new(Leader {
             term_start_index: self.log.last.index.next(),
             // The time between two leaders does not count: the uptime may lag behind real time, but

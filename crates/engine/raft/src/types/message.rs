@@ -49,7 +49,8 @@ impl Envelope {
 /// A node's report on how suitable it is as leader, sent in each heartbeat response.
 #[derive(Copy, Clone, PartialEq, Eq, Hash, Debug)]
 pub struct PeerHealth {
-    /// The priority of the peer, see [`crate::config::Config::priority`].
+    /// The [priority](crate::config::Config::priority) of the peer, or 0 if its last attempt to lead
+    /// has failed.
     pub priority: u8,
     /// The write latency of the peer's disk, in ticks: the mean of recent writes. If the current
     /// write has already taken longer, this is its duration so far.

@@ -282,15 +282,7 @@ impl World {
     }
 
     /// Checks that the leadership of the healed cluster is stable: the leader changes at most once.
-    ///
-    /// The check does not apply if a node that is left broken outranks a healed one. The leader
-    /// cannot see every fault of that node, so it hands over again after each cooldown.
     fn check_calm(&mut self) -> Result<(), Violation> {
-        let priority = |node: &NodeId| self.env.profile.priority(*node);
-        let broken = self.members.keys().filter(|node| !self.healed.contains(node));
-        if broken.map(priority).max() > self.healed.iter().map(priority).min() {
-            return Ok(());
-        }
         // Wait for the messages that faults have delayed, because each can start an election.
         while self.env.has_messages_sent_by(self.env.profile.faulty_us) {
             self.advance()?;

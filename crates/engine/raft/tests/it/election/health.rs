@@ -19,8 +19,8 @@ fn led_by_one() -> Cluster {
     cluster
 }
 
-fn with_priorities(priorities: [u8; 3]) -> Cluster {
-    let bootstrap = vec![Entry::bootstrap(Membership::from_voters((1..=3).map(id)))];
+fn with_priorities<const N: usize>(priorities: [u8; N]) -> Cluster {
+    let bootstrap = vec![Entry::bootstrap(Membership::from_voters((1..=N as u64).map(id)))];
     Cluster::from_logs((1..).zip(priorities).map(|(node, priority)| {
         let config = quorate_raft::config::Config { priority, ..small_config(node) };
         (config, HardState::default(), bootstrap.clone())
@@ -325,6 +325,75 @@ fn s6_2_cooldown_grows_after_repeated_faults() {
         cooldown_ticks.push(ticks);
     }
     assert!(cooldown_ticks.windows(2).all(|pair| pair[0] < pair[1]), "{cooldown_ticks:?}");
+}
+
+/// Lets node 1 lead, and then loses its entries for a hundred election timeouts.
+fn after_lost_entries(priorities: [u8; 3]) -> Cluster {
+    let mut cluster = with_priorities(priorities);
+    cluster.elect(1);
+    cluster.tick(4);
+    cluster.propose(1, b"lost");
+    lose_entries(&mut cluster, 1_000, |sent| sent.from == id(1));
+    cluster
+}
+
+/// Regression test: a node whose entries are lost looks healthy as a follower, so its priority
+/// brought leadership back to it after each cooldown.
+#[test]
+fn priority_does_not_return_leadership_to_a_node_whose_entries_were_lost() {
+    let cluster = after_lost_entries([100, 50, 50]);
+    assert_eq!(stepped_down(&cluster, 1), ["heartbeats reach the followers but entries do not"]);
+    assert_eq!((cluster.leaders().len(), cluster.raft(1).term()), (1, Term(2)));
+}
+
+/// Regression test: a node in cooldown campaigned before those of priority 0, and so succeeded
+/// itself.
+#[test]
+fn a_node_of_priority_zero_replaces_a_leader_that_has_failed() {
+    let cluster = after_lost_entries([100, 0, 0]);
+    assert_eq!(stepped_down(&cluster, 1), ["heartbeats reach the followers but entries do not"]);
+    assert_eq!((cluster.leaders().len(), cluster.raft(1).term()), (1, Term(2)));
+}
+
+#[test]
+fn a_restart_restores_the_priority() {
+    let mut cluster = after_lost_entries([100, 50, 50]);
+    assert_eq!(cluster.raft(1).status().health.priority, 0);
+    cluster.crash(1);
+    cluster.restart(1);
+    cluster.tick(20);
+    assert_eq!(cluster.leaders(), [1]);
+}
+
+#[test]
+fn a_transfer_restores_the_priority() {
+    let mut cluster = after_lost_entries([100, 50, 50]);
+    cluster.step(cluster.leaders()[0], Input::Transfer { ticket: 5, to: Some(id(1)) });
+    cluster.tick(100);
+    assert_eq!((cluster.leaders(), cluster.raft(1).status().health.priority), (vec![1], 100));
+}
+
+/// Regression test: node 5 reaches only the leader, to which it looks healthy. Each attempt to hand
+/// over to it left the cluster without a leader.
+#[test]
+fn priority_does_not_choose_a_successor_again_that_has_lost_its_election() {
+    let mut cluster = with_priorities([50, 10, 10, 10, 100]);
+    cluster.cuts = (2..=4).flat_map(|node| [(id(5), id(node)), (id(node), id(5))]).collect();
+    cluster.elect(1);
+    cluster.tick(1_000);
+    assert_eq!(yield_reasons(&cluster, 1), ["a healthy node has a higher priority"]);
+    assert_eq!(cluster.leaders(), [1]);
+}
+
+/// Regression test: a leader that shut down handed over to the voter with the lowest id, even if
+/// that one had just failed as leader.
+#[test]
+fn transfer_prefers_a_voter_that_has_not_failed_as_leader() {
+    let mut cluster = after_lost_entries([100, 100, 100]);
+    let leader = cluster.leaders()[0];
+    cluster.step(leader, Input::Transfer { ticket: 5, to: None });
+    cluster.settle();
+    assert_eq!(cluster.leaders(), [if leader == 2 { 3 } else { 2 }]);
 }
 
 /// A sole voter has no competitor, so neither jitter nor its priority delays its election.

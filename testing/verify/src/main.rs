@@ -17,7 +17,8 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 const EXIT_CODES: &str = "\
 Exit codes:
    0  all checks passed
-   1  inconclusive: the model checker reached a limit, or a bug patch was not caught
+   1  inconclusive: the model checker reached a limit, checks abstained too often, or a bug patch
+      was not caught
    2  invalid arguments or files
   10  the code under test panicked
   11  safety violation

@@ -3,6 +3,7 @@
 
 use std::collections::BTreeMap;
 
+use quorate_sim::check::abstention;
 use quorate_sim::runner::coverage;
 use quorate_sim::world::Report;
 use quorate_swarm::cluster;
@@ -37,6 +38,18 @@ impl Coverage {
         expected(config).into_iter().filter(|name| self.runs_with(name) == 0).collect()
     }
 
+    /// Prints in how many runs each check has abstained. Returns false if one did so too often.
+    pub(super) fn check_abstentions(&self) -> bool {
+        let mut is_rare = true;
+        for (name, runs) in &self.runs_by_counter {
+            if name.starts_with(abstention::PREFIX) {
+                println!("{name}, in {runs} of {} runs", self.runs);
+                is_rare &= runs * 100 <= self.runs * abstention::MAX_PERCENT;
+            }
+        }
+        is_rare
+    }
+
     pub(super) fn print(&self, config: &RunConfig) {
         let expected = expected(config);
         let optional =
@@ -60,4 +73,21 @@ pub(super) fn print_report(report: &Report) {
         "{} events, {} entries committed, {} writes acknowledged, {} reads, {} leaders",
         report.events, report.committed, report.acknowledged, report.reads, report.leaders
     );
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{Coverage, Report};
+
+    #[test]
+    fn a_check_may_abstain_in_one_run_of_a_hundred() {
+        let mut abstaining = Report::default();
+        abstaining.counters.insert("abstained: example", 5);
+        let mut total = Coverage::default();
+        total.add(&abstaining);
+        (0..98).for_each(|_| total.add(&Report::default()));
+        assert!(!total.check_abstentions());
+        total.add(&Report::default());
+        assert!(total.check_abstentions());
+    }
 }

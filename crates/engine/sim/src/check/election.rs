@@ -71,6 +71,11 @@ impl Elections {
             || self.forgotten.contains(&(voter, term, candidate))
     }
 
+    /// The leaders in the order of their terms.
+    pub(super) fn winners(&self) -> impl Iterator<Item = NodeId> {
+        self.leaders.values().copied()
+    }
+
     /// How many leaders there were.
     pub(super) fn leaders(&self) -> u64 {
         u64::try_from(self.leaders.len()).expect("a count of elections fits 64 bits")

@@ -6,6 +6,7 @@
 //! they also catch a node that is wrong about its own state. Each check costs about one map look-up
 //! per event.
 
+pub mod abstention;
 mod acknowledged;
 pub mod applied;
 pub(crate) mod budgets;
@@ -539,6 +540,11 @@ impl Checks {
     /// How many leaders there were.
     pub fn leaders(&self) -> u64 {
         self.elections.leaders()
+    }
+
+    /// The leaders in the order of their terms, with their positions from 0.
+    pub(crate) fn succession(&self) -> impl Iterator<Item = (u64, NodeId)> {
+        (0..).zip(self.elections.winners())
     }
 }
 

@@ -18,7 +18,7 @@ pub(crate) struct StoreContents(BTreeMap<Index, (NodeId, Vec<KeyValue>)>);
 
 impl StoreContents {
     /// Compares a node's checkpoint at `index` with the first one. Returns whether there was one to
-    /// compare it with, and damage has not prevented that.
+    /// compare it with, or `None` if the checkpoint cannot be read.
     ///
     /// # Errors
     /// When they differ.
@@ -27,14 +27,14 @@ impl StoreContents {
         node: NodeId,
         index: Index,
         pinned: &dyn Pinned,
-    ) -> Result<bool, Violation> {
-        let Ok(found) = read_all(pinned) else { return Ok(false) };
+    ) -> Result<Option<bool>, Violation> {
+        let Ok(found) = read_all(pinned) else { return Ok(None) };
         let Some((first, expected)) = self.0.get(&index) else {
             self.0.insert(index, (node, found));
-            return Ok(false);
+            return Ok(Some(false));
         };
         if found == *expected {
-            return Ok(true);
+            return Ok(Some(true));
         }
         let same = found.iter().zip(expected).take_while(|(a, b)| a == b).count();
         let [found, expected] = [&found, expected].map(|entries| {

@@ -17,6 +17,7 @@ pub mod storage;
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
+use quorate_raft::raft::Raft;
 use quorate_raft::status::{Role, Status};
 use quorate_raft::types::{ClusterId, Index, NodeId};
 use quorate_replica::admin::AdminRequest;
@@ -345,6 +346,11 @@ impl SimNode {
     /// The node's applier, if the node runs.
     pub(crate) fn applier(&self) -> Option<&Applier<CombinedMachine>> {
         self.running.as_ref().map(|running| &running.applier)
+    }
+
+    /// The node's Raft core, if the node runs.
+    pub(crate) fn raft(&self) -> Option<&Raft> {
+        self.running.as_ref().map(Process::raft)
     }
 
     /// The Raft status of the node, if the node runs.

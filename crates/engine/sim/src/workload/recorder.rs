@@ -43,17 +43,20 @@ impl Recorder {
         }
     }
 
-    /// Checks that the history of client operations is linearizable. First adds to the history a
-    /// final read of each list to which the clients append. Returns `false` if the check reached
-    /// its step limit without a result.
-    ///
-    /// # Errors
-    /// When the history is not linearizable.
-    pub fn check_final(&mut self, clients: u32, state: &Ledger) -> Result<bool, Violation> {
+    /// Adds a final read of each list to which the clients append.
+    pub fn read_all(&mut self, clients: u32, state: &Ledger) {
         for number in 0..=clients {
             self.history.call(LAST_READER, list(number), Call::Read);
             self.history.complete(LAST_READER, Output::Values(state.list(number).to_vec()));
         }
+    }
+
+    /// Checks that the history of client operations is linearizable. Returns `false` if the check
+    /// reached its step limit without a result.
+    ///
+    /// # Errors
+    /// When the history is not linearizable.
+    pub fn check(&self) -> Result<bool, Violation> {
         search::check(&self.history, MAX_STEPS)
     }
 }

@@ -18,7 +18,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use quorate_raft::types::{Index, NodeId};
 use quorate_replica::admin::AdminRequest;
 
-use crate::check::Violation;
+use crate::check::members::is_quorum;
+use crate::check::{Violation, abstention};
 use crate::check::user_machine::UserMachineCheck;
 use crate::disk::SimDisk;
 use crate::faults::FaultInjector;
@@ -49,6 +50,8 @@ pub struct World {
     faults: FaultInjector,
     /// The nodes that are healthy after the fault phase.
     healed: Vec<NodeId>,
+    /// How many leaders there were until the end of the fault phase.
+    leaders_under_faults: u64,
     healing: Rng,
     events: u64,
     /// How many operations completed during the fault phase.
@@ -160,6 +163,7 @@ impl World {
             clients,
             faults,
             healed: Vec::new(),
+            leaders_under_faults: 0,
             healing: Rng::stream(seed, "healing"),
             events: 0,
             responses_under_faults: 0,
@@ -233,17 +237,18 @@ impl World {
             self.handle(event)?;
         }
         if self.env.is_replaced {
-            return Ok(self.report());
+            return self.finish();
         }
         self.heal()?;
         let deadline_us = self.env.profile.faulty_us + self.env.profile.max_healing_us;
         while !self.has_converged() {
             if self.env.is_replaced {
-                return Ok(self.report());
+                return self.finish();
             }
-            if self.env.wipes.may_stall && self.env.now_us > faulty_us + STALLED_US {
+            let may_stall = self.env.wipes.may_stall && self.env.now_us > faulty_us + STALLED_US;
+            if may_stall && self.has_lost_quorum() {
                 self.env.count("stalled after the loss of a quorum");
-                return Ok(self.report());
+                return self.finish();
             }
             if self.env.now_us > deadline_us {
                 return Err(Violation::liveness(
@@ -253,9 +258,9 @@ impl World {
             }
             self.advance()?;
         }
-        self.check_final()?;
+        self.check_converged()?;
         self.check_calm()?;
-        Ok(self.report())
+        self.finish()
     }
 
     /// Starts all nodes and clients. With the methods below, this runs a custom scenario instead of
@@ -282,20 +287,39 @@ impl World {
     }
 
     /// Checks that the leadership of the healed cluster is stable: the leader changes at most once.
+    ///
+    /// Some faults show only while a node leads, so each broken node may take over once. The
+    /// measurement then starts again.
     fn check_calm(&mut self) -> Result<(), Violation> {
         // Wait for the messages that faults have delayed, because each can start an election.
         while self.env.has_messages_sent_by(self.env.profile.faulty_us) {
             self.advance()?;
         }
-        self.advance_for(SETTLE_US)?;
-        let before = self.env.checks.leaders();
-        self.advance_for(CALM_US)?;
-        let changes = self.env.checks.leaders() - before;
-        if changes > 1 {
-            let what = format!("{changes} leaders in {CALM_US} us; {}", self.describe());
-            return Err(Violation::liveness("a healed quorum keeps its leader", what));
+        loop {
+            self.advance_for(SETTLE_US)?;
+            let before = self.env.checks.leaders();
+            self.advance_for(CALM_US)?;
+            let changes = self.env.checks.leaders() - before;
+            if changes <= 1 {
+                return Ok(());
+            }
+            if !self.has_first_takeover(before) {
+                let what = format!("{changes} leaders in {CALM_US} us; {}", self.describe());
+                return Err(Violation::liveness("a healed quorum keeps its leader", what));
+            }
+            self.env.count(abstention::FIRST_TAKEOVER);
         }
-        Ok(())
+    }
+
+    /// Whether a broken node has led exactly once since the fault phase, and did so after the first
+    /// `before` leaders of the run.
+    fn has_first_takeover(&self, before: u64) -> bool {
+        self.members.keys().filter(|node| !self.healed.contains(node)).any(|broken| {
+            let mut led = self.env.checks.succession().filter_map(|(position, leader)| {
+                (position >= self.leaders_under_faults && leader == *broken).then_some(position)
+            });
+            led.next().is_some_and(|position| position >= before) && led.next().is_none()
+        })
     }
 
     /// Handles all events of the next `duration_us` microseconds.
@@ -444,15 +468,16 @@ impl World {
         if !self.env.profile.calm || !self.env.is_faulty() {
             return Ok(());
         }
-        let leads = self.leader().is_some();
+        let leader_last = self.leader().and_then(|leader| self.members[&leader].last_index());
         let env = &mut self.env;
         let leaders = env.checks.leaders();
         let committed = env.checks.committed();
         let max_pause_us = env.profile.limits.election_timeout_ticks * TICK_US * 3 / 4;
-        // Allow any pause in commits while large messages to a follower are dropped. Replies to
-        // forwarded writes cannot reach that follower, so all clients may be blocked on it.
-        let max_pause_us = if env.network.is_limited() { u64::MAX } else { max_pause_us };
-        env.checks.calm.watch(env.now_us, (leaders, leads), committed, max_pause_us)
+        // While large messages to a follower are dropped, all clients may be waiting for it. The
+        // leader then has nothing to commit, which is no pause.
+        let is_idle = env.network.is_limited() && leader_last.is_some_and(|last| last <= committed);
+        let max_pause_us = if is_idle { u64::MAX } else { max_pause_us };
+        env.checks.calm.watch(env.now_us, (leaders, leader_last.is_some()), committed, max_pause_us)
     }
 
     /// Panics or reports a violation if `self_test` is set, to test how failures are reported.
@@ -470,6 +495,7 @@ impl World {
     fn heal(&mut self) -> Result<(), Violation> {
         self.env.now_us = self.env.now_us.max(self.env.profile.faulty_us);
         self.responses_under_faults = self.env.checks.linearizable.responses();
+        self.leaders_under_faults = self.env.checks.leaders();
         self.healed = heal::heal(&mut self.env, &mut self.members, self.healing.clone())?;
         for client in &mut self.clients {
             client.finish();
@@ -502,7 +528,18 @@ impl World {
         self.healed.iter().copied().filter(runs).collect()
     }
 
-    fn check_final(&mut self) -> Result<(), Violation> {
+    /// Whether wiped disks have left too few voters for an election. No progress is promised then.
+    fn has_lost_quorum(&self) -> bool {
+        let voting = |node: NodeId| {
+            self.members.get(&node)?.raft().filter(|raft| !raft.is_rolled_back())
+        };
+        let mut survivors = self.env.checks.members().into_iter().filter_map(voting).peekable();
+        survivors.peek().is_none()
+            || survivors.any(|raft| !is_quorum(&raft.membership(), |node| voting(node).is_some()))
+    }
+
+    /// Checks the states of the healed nodes, once they have converged.
+    fn check_converged(&mut self) -> Result<(), Violation> {
         let healed = self.healed_members();
         for node in &healed {
             let state = self.members[node].state().expect("a converged node runs");
@@ -524,21 +561,26 @@ impl World {
             let applier = self.members[node].applier().expect("a converged node runs");
             self.env.checks.replay.on_state(*node, "finished the run", applier)?;
         }
-        self.env
-            .checks
-            .replay
-            .check_final(&self.env.profile.limits.tables, self.env.extension.as_deref())?;
         let state = healed
             .iter()
             .find_map(|node| self.members[node].state())
             .expect("a converged node runs");
-        if let Some(user_check) = &mut self.env.user_check {
+        self.env.recorder.read_all(self.env.profile.clients, state);
+        Ok(())
+    }
+
+    /// Ends the run with the checks of its history. They need no running node, so they also apply
+    /// to a cluster that has lost its quorum or all its disks.
+    fn finish(&mut self) -> Result<Report, Violation> {
+        let env = &mut self.env;
+        env.checks.replay.check_final(&env.profile.limits.tables, env.extension.as_deref())?;
+        if let Some(user_check) = &mut env.user_check {
             user_check.check_final()?;
         }
-        if !self.env.recorder.check_final(self.env.profile.clients, state)? {
-            self.env.count("history without a verdict");
+        if !env.recorder.check()? {
+            env.count(abstention::SEARCH_LIMIT);
         }
-        Ok(())
+        Ok(self.report())
     }
 
     /// The state of each node, for the report of a failure.

@@ -7,7 +7,7 @@ use quorate_replica::request::Maintenance;
 use quorate_replica::state_machine::Storage;
 use quorate_wal::{Export, LogError, Outgoing};
 
-use crate::check::Violation;
+use crate::check::{Violation, abstention};
 use crate::node::process::{Process, Stopped};
 use crate::world::env::Env;
 
@@ -66,8 +66,10 @@ impl Process {
         let node = self.pid.node;
         env.log(node, || format!("carries out {maintenance:?} at {index}"));
         let pinned = self.storage().pin().expect("an opened store can be pinned");
-        if env.checks.stores.on_pinned(node, index, &*pinned)? {
-            env.count("maintenance: stores compared");
+        match env.checks.stores.on_pinned(node, index, &*pinned)? {
+            Some(true) => env.count("maintenance: stores compared"),
+            None if self.disk.store_damage().is_none() => env.count(abstention::STORE_UNREADABLE),
+            Some(false) | None => {}
         }
         if maintenance == Maintenance::Verify
             && (0..pinned.list().len()).any(|file| pinned.verify(file).is_err())

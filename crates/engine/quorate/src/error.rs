@@ -7,8 +7,10 @@ use std::sync::Arc;
 use std::time::Duration;
 use std::{fmt, io};
 
+use quorate_persist::failure::state_error;
+use quorate_persist::{Failure, Transient};
 pub use quorate_raft::membership::AdminRefusal;
-use quorate_raft::types::{ClusterId, EntryId, Index, NodeId};
+use quorate_raft::types::{ClusterId, Index, NodeId};
 pub use quorate_raft::types::{InvalidClusterId, InvalidNodeId};
 pub use quorate_replica::apply::{ParseSkippedEntryError, SkippedEntry, UndecodableCommand};
 pub use quorate_replica::error::{CommandError, ReplyError};
@@ -16,8 +18,6 @@ use quorate_replica::error::{ProposeError, ReadError};
 use quorate_replica::state_machine::DecodeError;
 use quorate_transport::LinkStatus;
 pub use quorate_wal::error::LogError;
-
-use crate::runtime::state_dir;
 
 /// A setting is out of range or contradicts another one.
 ///
@@ -183,7 +183,19 @@ impl NodeError {
 
     /// An error of the state machine's storage.
     pub(crate) fn state(error: io::Error) -> NodeError {
-        NodeError::storage(state_dir::error(error))
+        NodeError::storage(state_error(error))
+    }
+
+    /// Returns a transient failure, or else why the node must stop.
+    pub(crate) fn unless_transient(failure: Failure) -> Result<Transient, NodeError> {
+        match failure {
+            Failure::Transient(transient) => Ok(transient),
+            Failure::Fatal(error @ LogError::StateUnreadable { .. }) => {
+                Err(NodeError::Restore(Arc::new(error)))
+            }
+            Failure::Fatal(error) => Err(NodeError::storage(error)),
+            Failure::BinaryTooOld(error) => Err(NodeError::BinaryTooOld(error.into())),
+        }
     }
 
     pub(crate) fn binary_too_old(error: impl Error + Send + Sync + 'static) -> NodeError {
@@ -316,25 +328,6 @@ pub enum BackupError {
     Unreadable(#[source] io::Error),
 }
 
-/// Tells whether restoring the snapshot that ends at `last` failed because of the file or because
-/// of the state machine.
-pub(crate) fn classify_restore_error(last: EntryId, error: &io::Error) -> LogError {
-    let file = format!("the snapshot up to {last}");
-    if error.kind() == io::ErrorKind::Unsupported {
-        return LogError::StateUnreadable { file, reason: error.to_string() };
-    }
-    if error.raw_os_error().is_some() || error.get_ref().is_some_and(|cause| cause.is::<LogError>())
-    {
-        return LogError::Corrupt {
-            file,
-            offset: 0,
-            reason: format!("cannot read the state: {error}"),
-        };
-    }
-    let hint = "Run the binary that wrote the snapshot, or fix `StateMachine::restore`";
-    LogError::StateUnreadable { file, reason: format!("cannot restore the state: {error}. {hint}") }
-}
-
 fn start_hint(error: &LogError) -> &'static str {
     if matches!(error, LogError::Corrupt { .. } | LogError::StateDamaged { .. }) {
         ". The extent of the damage is unknown, so nothing was changed. Run `quorate log inspect` and check the disk, then \
@@ -350,27 +343,5 @@ fn storage_hint(error: &LogError) -> &'static str {
         "; restart the node to fetch the lost data from its peers"
     } else {
         ""
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::{EntryId, LogError, classify_restore_error, io};
-
-    #[test]
-    fn only_read_errors_count_as_snapshot_corruption() {
-        let corrupt = LogError::Corrupt {
-            file: "f".to_owned(),
-            offset: 0,
-            reason: "a wrong checksum".to_owned(),
-        };
-        for (error, is_corrupt) in [
-            (io::Error::new(io::ErrorKind::InvalidData, corrupt), true),
-            (io::Error::from_raw_os_error(5), true),
-            (io::Error::new(io::ErrorKind::InvalidData, "missing field"), false),
-        ] {
-            let classified = classify_restore_error(EntryId::new(1, 1), &error);
-            assert_eq!(matches!(classified, LogError::Corrupt { .. }), is_corrupt, "{error}");
-        }
     }
 }

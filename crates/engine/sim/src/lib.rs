@@ -1,8 +1,8 @@
 //! A deterministic simulator for Quorate: a whole cluster in one thread, in virtual time, driven by
 //! one seed.
 //!
-//! The simulator runs the production Raft core, replica, write-ahead log, applier and codecs
-//! unchanged. It replaces only the async runtime, the disk and the network, and uses no real
+//! The simulator runs the production Raft core, replica, write-ahead log, applier, checkpoints and
+//! codecs unchanged. It replaces only the async runtime, the disk and the network, and uses no real
 //! clocks, threads, sockets or files. A seed therefore gives the same run on every platform.
 //!
 //! To test your own state machine, you only need [`Simulation`]. The modules are the parts of the

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::{fmt, io};
 
 use bytes::Bytes;
+use quorate_persist::SnapshotDir;
 use quorate_raft::types::{EntryId, Index};
 use quorate_replica::error::ReadError;
 use quorate_replica::input::Input;
@@ -18,7 +19,6 @@ use super::Node;
 use crate::error::BackupError;
 use crate::runtime::event::Event;
 use crate::runtime::workers::database::{ExportedBackup, Recipient};
-use crate::runtime::workers::snapshot::export;
 use crate::status::Published;
 
 /// Opening the latest snapshot fails if the node replaces it at that very moment.
@@ -157,9 +157,10 @@ impl<S: StateMachine> Node<S> {
             return Err(BackupError::StorageDamaged);
         }
         let (disk, options, _) = self.ensure_snapshot().await?;
+        let dir = SnapshotDir { disk, options };
         let open = move || {
             // The next checkpoint may replace the file of the one that was just pinned.
-            let mut attempts = (0..MAX_OPEN_ATTEMPTS).map(|_| export(&disk, options, &*storage));
+            let mut attempts = (0..MAX_OPEN_ATTEMPTS).map(|_| dir.export_store(&*storage));
             attempts.find_map(Result::transpose)
         };
         match self.inner.executor.spawn_blocking(open).await {

@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
+use quorate_persist::failure::STATE_DIR;
 use quorate_raft::entry::{Entry, HardState, Membership, Payload};
 use quorate_raft::membership::MAX_MEMBERS;
 use quorate_raft::types::{ClusterId, EntryId, NodeId};
@@ -16,7 +17,6 @@ use quorate_wal::{BootstrapPlan, Owner, Tombstone};
 use super::{RECOVERED_TOKEN_PREFIX, Recovered, RecoveryError};
 use crate::config::Config;
 use crate::net::identity::{random_u128, token_hash};
-use crate::runtime::state_dir::STATE_DIR;
 
 const STAGING_SUFFIX: &str = ".unfinished";
 /// Everything that an interrupted attempt can have left in the staging directory.

@@ -20,7 +20,7 @@ use super::new_cluster::{Destination, LastEntry, invalid, sole_voter};
 use super::restore::first_entries;
 use super::{Recovered, RecoveryError, RecoveryRefusal};
 use crate::node::encode_decodable;
-use crate::runtime::state_dir::StateDir;
+use crate::runtime::state_dir::RealStateDir;
 
 /// The data directories of the nodes that survived the loss of a quorum. They stay locked until
 /// this value is dropped.
@@ -81,7 +81,7 @@ pub struct NodeData {
     stored: Stored,
     disk: RealDisk,
     /// `None` unless there is intact storage.
-    state_dir: Option<StateDir>,
+    state_dir: Option<RealStateDir>,
 }
 
 /// Data that a directory has lost.
@@ -326,7 +326,7 @@ impl NodeData {
             owner_of(&disk)?.ok_or_else(|| missing("not a data directory"))?;
         let dir = DataDir::open(Overlay::new(disk.clone()))?;
         let tombstone = Tombstone::read(&disk)?;
-        let state_dir = Some(StateDir(directory.to_owned())).filter(|dir| {
+        let state_dir = Some(RealStateDir(directory.to_owned())).filter(|dir| {
             dir.seems_intact() && dir.current().and_then(|path| verify(&path)).is_ok()
         });
         let storage =

@@ -6,6 +6,7 @@
 
 use std::sync::Arc;
 
+use quorate_persist::state;
 use quorate_raft::bootstrap::{Bootstrap, ClusterRecord};
 use quorate_raft::raft::Raft;
 use quorate_replica::state_machine::StateMachine;
@@ -17,7 +18,8 @@ use super::shared_loop::SharedLoop;
 use super::start::Assembled;
 use super::storage::{Storage, open_log};
 use super::supervisor::Supervisor;
-use super::workers::applier::{ApplierJob, restore_failed, serve_read};
+use super::workers::WorkerContext;
+use super::workers::applier::{ApplierJob, serve_read};
 use crate::error::{NodeError, StartError};
 
 impl<S: StateMachine> Assembled<S> {
@@ -39,7 +41,7 @@ impl<S: StateMachine> Assembled<S> {
                 .map_err(NodeError::bootstrap)?;
         }
         let owner = Owner { cluster: cluster.id, node };
-        let max_level = self.workers.snapshot_options.max_level;
+        let max_level = self.workers.dir.options.max_level;
         let (log, stored, identity) = record
             .bootstrap(&dir, &cluster)
             .and_then(|()| {
@@ -58,7 +60,7 @@ impl<S: StateMachine> Assembled<S> {
         tracing::info!(node = node.get(), cluster = %cluster.id, founder = !stored.hard_state.rolled_back, "bootstrapped");
 
         self.storage = Storage::Open(Box::new(log));
-        self.workers.snapshot_options.cluster = cluster.id;
+        self.workers.dir.options.cluster = cluster.id;
         self.event_loop.identities.attach(identity, stored.hard_state.rolled_back);
         self.event_loop.replica.on_bootstrapped(Raft::new(self.raft_config.clone(), stored));
         self.event_loop.bootstrap.with(Bootstrap::on_persisted);
@@ -80,11 +82,15 @@ impl<S: StateMachine> Assembled<S> {
                     serve_read(&mut self.applier, read, 0);
                 } else if let ApplierJob::Restore { last } = job {
                     // The disk was full when the node cleared its state at the start.
-                    let input = match self.workers.state_dir.clear(&mut self.applier) {
-                        Ok(()) => self.applier.restored(),
-                        Err(error) => restore_failed(last, error, self.state)?,
-                    };
-                    let _ = self.workers.inbox.queue.send(Event::Input(input)).await;
+                    let WorkerContext { dir, state_dir, inbox, .. } = &self.workers;
+                    let inputs =
+                        match state::restore(&mut self.applier, dir, state_dir, last, || false) {
+                            Ok(input) => vec![input],
+                            Err(failure) => NodeError::unless_transient(failure)?.inputs,
+                        };
+                    for input in inputs {
+                        let _ = inbox.queue.send(Event::Input(input)).await;
+                    }
                 }
             }
             Err(NodeError::Stopped)

@@ -4,6 +4,7 @@ use std::any::Any;
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::time::Duration;
 
+use quorate_persist::{Failure, Transient};
 use quorate_raft::types::{EntryId, Index, NodeId};
 use quorate_replica::admin::{AdminRequest, AdminResult};
 use quorate_replica::apply::Applier;
@@ -20,6 +21,7 @@ use tokio::sync::{OwnedSemaphorePermit, mpsc, oneshot};
 
 use super::shared_loop::Dispatcher;
 use super::waiters::Waiter;
+use crate::error::NodeError;
 use crate::error::StatusError;
 use crate::runtime::workers::database::Recipient;
 use crate::status::NodeStatus;
@@ -91,6 +93,23 @@ impl Inbox {
     /// Delivers the result of a worker's job, like [`blocking_send`](Self::blocking_send).
     pub(crate) fn report(&self, input: Input) {
         self.blocking_send(Event::Input(input));
+    }
+
+    /// Reports the result of a step, and logs a transient failure. Any other stops the node.
+    pub(crate) fn complete(&self, result: Result<Input, Failure>) -> Result<(), NodeError> {
+        let Transient { what, cause: error, inputs } = match result.map(|input| self.report(input))
+        {
+            Ok(()) => return Ok(()),
+            Err(failure) => NodeError::unless_transient(failure)?,
+        };
+        match inputs[..] {
+            // These repeat while the disk is full, which the event loop logs once.
+            [Input::CheckpointFull | Input::RestoreFull] => tracing::debug!(%error, "{what}"),
+            [Input::ChunkRead { .. }] => tracing::error!(%error, "{what}"),
+            _ => tracing::warn!(%error, "{what}"),
+        }
+        inputs.into_iter().for_each(|input| self.report(input));
+        Ok(())
     }
 
     /// Delivers an event without waiting.

@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, Weak};
 use std::time::{Duration, Instant, UNIX_EPOCH};
 
+use quorate_persist::transfer::ChunkJob;
 use quorate_raft::entry::Membership;
 use quorate_raft::quorum;
 use quorate_raft::ready::RaftEvent;
@@ -38,7 +39,7 @@ use super::tickets::Tickets;
 use super::workers::Jobs;
 use super::workers::applier::{ApplierJob, Readable};
 use super::workers::log::LogJob;
-use super::workers::snapshot::ChunkJob;
+use super::workers::snapshot::PeerJob;
 use crate::config::Config;
 use crate::error::{ConnectionError, NodeError, StatusError};
 use crate::net::address_book::AddressBook;
@@ -282,7 +283,7 @@ impl EventLoop {
             }
             PeerMessage::ScanRequest { ticket, index, from: first, to } => {
                 if self.replica.raft().accepts_messages_from(from) {
-                    self.jobs.scan(ChunkJob::Scan { peer: from, ticket, index, from: first, to });
+                    self.jobs.scan(PeerJob::Scan { peer: from, ticket, index, from: first, to });
                 }
             }
             PeerMessage::ScanResponse { ticket, entries } => {
@@ -393,17 +394,17 @@ impl EventLoop {
             }
             Effect::CloseSegment { through } => self.jobs.log(LogJob::CloseSegment { through })?,
             Effect::ExportSnapshot => self.jobs.export()?,
-            Effect::RemoveSnapshot { last } => self.jobs.chunks(ChunkJob::Remove { last })?,
+            Effect::RemoveSnapshot { last } => self.jobs.chunks(ChunkJob::Remove(last))?,
             Effect::Restore { last } => self.jobs.applier(ApplierJob::Restore { last })?,
             Effect::ReadChunk { to, last, chunk } => {
-                self.jobs.chunks(ChunkJob::Read { to, last, chunk })?
+                self.jobs.chunks(ChunkJob::Read(to, last, chunk))?
             }
             Effect::StoreChunk { chunk, bytes } => {
                 // If the quorum was the faulty side, its snapshot would replace the only correct state.
                 if let Some(index) = *self.maintenance.outvoted_at() {
                     return Err(NodeError::Diverged { index, peers: Vec::new() });
                 }
-                self.jobs.chunks(ChunkJob::Store { chunk, bytes })?
+                self.jobs.chunks(ChunkJob::Store(chunk, bytes))?
             }
             Effect::DiscardSnapshot => self.jobs.chunks(ChunkJob::Discard)?,
             Effect::Respond { ticket, response } => {

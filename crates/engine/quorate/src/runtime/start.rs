@@ -7,6 +7,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use quorate_persist::{SnapshotDir, state};
 use quorate_raft::config::Config as RaftConfig;
 use quorate_raft::level::Level;
 use quorate_raft::raft::Raft;
@@ -34,7 +35,7 @@ use super::identify::{Identified, identify};
 use super::logging::ReplayLog;
 use super::proposals::ProposalQueue;
 use super::shared_loop::Dispatcher;
-use super::state_dir::StateDir;
+use super::state_dir::RealStateDir;
 use super::storage::{self, Opened, Storage};
 use super::supervisor::{Shutdown, Supervisor};
 use super::tickets::Tickets;
@@ -117,7 +118,7 @@ pub(crate) async fn start<S: StateMachine>(
             new_runtime(runtime::Builder::new_current_thread().enable_all()).and_then(|runtime| {
                 if has_storage {
                     let directory = options.data_dir.clone();
-                    let checked = StateDir(directory.clone()).check_not_foreign();
+                    let checked = RealStateDir(directory.clone()).check_not_foreign();
                     checked.map_err(|source| StartError::Data { directory, source })?;
                 }
                 let result = runtime.block_on(async {
@@ -236,7 +237,7 @@ fn assemble<S: StateMachine>(
     let config = options.config.clone();
     let has_tls = options.tls.is_some();
     let has_listed_ids = options.peers.iter().all(|peer| peer.id.is_some());
-    let state_dir = StateDir(options.data_dir.clone());
+    let state_dir = RealStateDir(options.data_dir.clone());
     let identities = Arc::new(IdentityStore::new());
     let Opened { disk, storage, state, stored, bootstrap, incarnation } =
         storage::open(&options, &mut applier, &identified, supported, &identities)?;
@@ -268,9 +269,12 @@ fn assemble<S: StateMachine>(
         max_level: supported,
     };
     let unusable = |source| StartError::Data { directory: options.data_dir.clone(), source };
+    let snapshots = SnapshotDir { disk: disk.clone(), options: snapshot_options };
     let loaded =
-        storage::load_state(&mut applier, &state_dir, &disk, &snapshot_options, state, &stored)
-            .map_err(unusable)?;
+        state::load(&mut applier, &snapshots, &state_dir, state, &stored).map_err(unusable)?;
+    if applier.is_on_disk() && loaded.is_none() && applier.applied().index > Index(0) {
+        tracing::info!(last = %applier.applied(), "restored the state from a snapshot");
+    }
     let outvoted = storage::check_divergence(&applier, &disk, &stored).map_err(unusable)?;
 
     let (raft_config, replica_config) =
@@ -342,11 +346,9 @@ fn assemble<S: StateMachine>(
     let clock = Clock::start(config.tick);
     let (jobs, queues) = workers::queues(has_database);
     let workers = WorkerContext {
-        disk,
-        state,
+        dir: snapshots,
         state_dir: state_dir.clone(),
         stop: inner.stop.clone(),
-        snapshot_options,
         peers: Arc::clone(&peers),
         inbox,
         proposal_queue: Arc::clone(&proposal_queue),

@@ -1,9 +1,5 @@
 //! The directory in which a state machine on disk keeps its state (ADR 9).
 //!
-//! A node that damage has stopped leaves a marker. If the storage is still damaged at the next
-//! start, the node does not use it, and waits for a replacement. Nothing here moves or deletes the
-//! storage: only restoring that replacement does (ADR 10).
-//!
 //! A database of the application's own is in a numbered subdirectory, and the highest number counts.
 //! To empty the database, the node moves on to the next number. So the old one need not be closed
 //! before the new one is opened.
@@ -12,19 +8,20 @@ use std::fs::{self, File};
 use std::io;
 use std::path::{Path, PathBuf};
 
+use quorate_persist::failure::{STATE_DIR, state_error};
+use quorate_persist::{StateDir, state};
 use quorate_replica::apply::Applier;
 use quorate_replica::state_machine::StateMachine;
-use quorate_wal::{LogError, RealDisk, SnapshotFile, StateStorage};
+use quorate_wal::{LogError, StateStorage};
 
-pub(crate) const STATE_DIR: &str = "state";
 const DATABASE_PREFIX: &str = "db-";
 const DAMAGED_MARKER: &str = "STATE_DAMAGED";
 
 /// The state directory in the data directory at this path.
 #[derive(Clone, Debug)]
-pub(crate) struct StateDir(pub(crate) PathBuf);
+pub(crate) struct RealStateDir(pub(crate) PathBuf);
 
-impl StateDir {
+impl RealStateDir {
     /// Fails if the directory has contents although no node has ever used the data directory. They
     /// would pass for damaged storage, and be replaced.
     pub(super) fn check_not_foreign(&self) -> Result<(), LogError> {
@@ -46,66 +43,18 @@ impl StateDir {
         applier: &mut Applier<S>,
         max_unsaved_bytes: u64,
     ) -> Result<StateStorage, LogError> {
-        let mut open = || {
-            let is_marked = self.0.join(DAMAGED_MARKER).try_exists()?;
-            let mut directory = self.0.join(STATE_DIR);
-            if applier.has_database() {
-                fs::create_dir_all(&directory)?;
-                let mut numbers = self.databases()?;
-                directory = self.database(numbers.pop().unwrap_or(0));
-                // A crash has interrupted the replacement of these.
-                self.remove_databases(&numbers)?;
-                fs::create_dir_all(&directory)?;
-            }
-            let opened = applier.open(&directory, max_unsaved_bytes, is_marked)?;
-            let Some(id) = opened else { return Ok(StateStorage::InMemory) };
-            if let Some(error) = applier.fatal_damage() {
-                tracing::error!(
-                    %error,
-                    "the state is damaged; this node keeps it, but serves nothing until the log or a peer has replaced it"
-                );
-                // The marker also keeps a recovery from a lost quorum from choosing this storage.
-                self.mark_damaged()?;
-            } else {
-                self.unmark_damaged()?;
-            }
-            // The state machine may have just created its directory.
-            sync(&self.0)?;
-            Ok(StateStorage::OnDisk(id))
-        };
-        open().map_err(error)
-    }
-
-    /// Replaces the state with `snapshot`, whose contents `source` reads.
-    pub(super) fn install<S: StateMachine>(
-        &self,
-        applier: &mut Applier<S>,
-        snapshot: &SnapshotFile<RealDisk>,
-        source: &mut dyn io::Read,
-    ) -> io::Result<()> {
-        self.replace_database(applier)?;
-        applier.install(snapshot.meta(), source, snapshot)
-    }
-
-    /// Empties the state, so that the log can be applied from its first entry.
-    pub(super) fn clear<S: StateMachine>(&self, applier: &mut Applier<S>) -> io::Result<()> {
-        self.replace_database(applier)?;
-        applier.clear()
-    }
-
-    fn replace_database<S: StateMachine>(&self, applier: &mut Applier<S>) -> io::Result<()> {
-        if !applier.has_database() {
-            return Ok(());
+        let storage = state::open(applier, self, max_unsaved_bytes).map_err(state_error)?;
+        if let Some(error) = applier.fatal_damage() {
+            tracing::error!(
+                %error,
+                "the state is damaged; this node keeps it, but serves nothing until the log or a peer has replaced it"
+            );
         }
-        let old = self.databases()?;
-        let directory = self.database(old.last().map_or(0, |last| last.saturating_add(1)));
-        fs::create_dir(&directory)?;
-        let replaced = applier.replace_database(&directory);
-        // They go even after a failure, because the next attempt may need their space.
-        self.remove_databases(&old)?;
-        replaced?;
-        sync(&directory)?;
-        sync(&self.0.join(STATE_DIR))
+        if applier.is_on_disk() {
+            // The state machine may have just created its directory.
+            sync(&self.0).map_err(state_error)?;
+        }
+        Ok(storage)
     }
 
     fn remove_databases(&self, numbers: &[u64]) -> io::Result<()> {
@@ -133,25 +82,6 @@ impl StateDir {
         Ok(numbers)
     }
 
-    /// If the state was damaged, a checkpoint completes its replacement.
-    pub(super) fn on_checkpoint(&self) {
-        if let Err(error) = self.unmark_damaged() {
-            tracing::warn!(%error, "cannot remove the marker of a damaged state");
-        }
-    }
-
-    pub(super) fn mark_damaged(&self) -> io::Result<()> {
-        File::create(self.0.join(DAMAGED_MARKER))?;
-        sync(&self.0)
-    }
-
-    fn unmark_damaged(&self) -> io::Result<()> {
-        match fs::remove_file(self.0.join(DAMAGED_MARKER)) {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
-            result => result,
-        }
-    }
-
     /// Whether there is storage, and no damage has kept the node from using it.
     pub(crate) fn seems_intact(&self) -> bool {
         self.0.join(STATE_DIR).exists() && !self.0.join(DAMAGED_MARKER).exists()
@@ -169,16 +99,46 @@ impl StateDir {
     }
 }
 
-/// Converts an error of the state machine's storage.
-pub(crate) fn error(source: io::Error) -> LogError {
-    if source.kind() == io::ErrorKind::InvalidData {
-        return LogError::StateDamaged { source };
+impl StateDir for RealStateDir {
+    fn prepare(&self, has_database: bool) -> io::Result<PathBuf> {
+        let state = self.0.join(STATE_DIR);
+        if !has_database {
+            return Ok(state);
+        }
+        fs::create_dir_all(state)?;
+        let mut numbers = self.databases()?;
+        let directory = self.database(numbers.pop().unwrap_or(0));
+        // A crash has interrupted the replacement of these.
+        self.remove_databases(&numbers)?;
+        fs::create_dir_all(&directory)?;
+        Ok(directory)
     }
-    LogError::Io { action: "cannot read or write", file: STATE_DIR.to_owned(), source }
-}
 
-pub(super) fn is_full(error: &io::Error) -> bool {
-    [io::ErrorKind::StorageFull, io::ErrorKind::QuotaExceeded].contains(&error.kind())
+    fn replace_database(&self, open: impl FnOnce(&Path) -> io::Result<()>) -> io::Result<()> {
+        let old = self.databases()?;
+        let directory = self.database(old.last().map_or(0, |last| last.saturating_add(1)));
+        fs::create_dir(&directory)?;
+        let opened = open(&directory);
+        // They go even after a failure, because the next attempt may need their space.
+        self.remove_databases(&old)?;
+        opened?;
+        sync(&directory)?;
+        sync(&self.0.join(STATE_DIR))
+    }
+
+    fn is_damaged(&self) -> io::Result<bool> {
+        self.0.join(DAMAGED_MARKER).try_exists()
+    }
+
+    fn set_damaged(&self, is_damaged: bool) -> io::Result<()> {
+        if is_damaged {
+            return File::create(self.0.join(DAMAGED_MARKER)).and_then(|_| sync(&self.0));
+        }
+        match fs::remove_file(self.0.join(DAMAGED_MARKER)) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+            result => result,
+        }
+    }
 }
 
 fn copy(from: &Path, to: &Path) -> io::Result<()> {

@@ -1,25 +1,21 @@
 //! Opens a node's data directory at startup.
 
-use std::io;
-
 use quorate_raft::bootstrap::{Bootstrap, BootstrapConfig};
 use quorate_raft::entry::HardState;
 use quorate_raft::level::Level;
 use quorate_raft::stored::Stored;
-use quorate_raft::types::EntryId;
 use quorate_replica::apply::Applier;
-use quorate_replica::input::Input;
 use quorate_replica::state_machine::{Digest, StateMachine};
 use quorate_wal::{
     DataDir, DivergenceMark, Identity, Log, LogError, LogOptions, NodeRecord, Owner, RealDisk,
-    SnapshotFile, SnapshotOptions, StateStorage,
+    StateStorage,
 };
 
 use super::identify::Identified;
-use super::state_dir::{self, StateDir};
+use super::state_dir::RealStateDir;
 use crate::builder::{InitPolicy, NodeOptions};
 use crate::config::Config;
-use crate::error::{StartError, classify_restore_error};
+use crate::error::StartError;
 use crate::net::identity::{IdentityStore, random_u128, token_hash};
 
 /// A locked data directory.
@@ -57,8 +53,8 @@ pub(super) fn open<S: StateMachine>(
         let disk = RealDisk::open(&options.data_dir)?;
         let dir = DataDir::open(disk.clone())?;
         let record = NodeRecord::open_or_create(&dir, node, new_incarnation)?;
-        let state =
-            StateDir(options.data_dir.clone()).open(applier, options.config.max_unsaved_bytes)?;
+        let state = RealStateDir(options.data_dir.clone())
+            .open(applier, options.config.max_unsaved_bytes)?;
         let cluster = match &record.cluster {
             // Only a founder that could form a cluster again needs the token. Any other node may have
             // joined with its certificate alone.
@@ -138,60 +134,6 @@ pub(super) fn open_log(
     Ok((log, stored, identity))
 }
 
-/// Brings the state machine to the state with which the log continues. Returns the first input for
-/// the replica.
-pub(super) fn load_state<S: StateMachine>(
-    applier: &mut Applier<S>,
-    state_dir: &StateDir,
-    disk: &RealDisk,
-    options: &SnapshotOptions,
-    state: StateStorage,
-    stored: &Stored,
-) -> Result<Option<Input>, LogError> {
-    if stored.snapshot_lost.is_some() {
-        // Empty storage looks intact, and a recovery from a lost quorum must not choose it.
-        if state != StateStorage::InMemory {
-            state_dir.mark_damaged().map_err(state_dir::error)?;
-        }
-        return Ok(None);
-    }
-    let last = stored.snapshot.as_ref().map_or(EntryId::ZERO, |meta| meta.last);
-    let StateStorage::OnDisk(id) = state else {
-        let Some(file) = SnapshotFile::open(disk, options, last)? else { return Ok(None) };
-        let name = file.name();
-        let restored = applier.install(file.meta(), &mut file.reader(), &file);
-        restored.map_err(|error| classify_restore_error(last, &error))?;
-        return Ok(Some(Input::SnapshotTaken { name }));
-    };
-    if stored.snapshot.as_ref().is_some_and(|meta| meta.checkpoint_id() == id)
-        && let Some(file) = SnapshotFile::open_checkpoint(disk, options, last)?
-    {
-        let name = file.name();
-        let meta = file.meta().clone();
-        let resumed = applier.resume(&meta, &mut file.reader());
-        resumed.map_err(|error| classify_restore_error(last, &error))?;
-        return Ok(Some(Input::CheckpointTaken { name }));
-    }
-    if let Some(damage) = applier.fatal_damage()
-        && !stored.damaged.is_empty()
-    {
-        // The storage may have the only copy of what the damaged entries did.
-        let message = format!("{damage}. The log cannot replace it, because it is damaged too");
-        return Err(state_dir::error(io::Error::new(damage.kind(), message)));
-    }
-    let restored = if let Some(file) = SnapshotFile::open(disk, options, last)? {
-        tracing::info!(%last, "restoring the state from a snapshot");
-        state_dir.install(applier, &file, &mut file.reader())
-    } else {
-        state_dir.clear(applier)
-    };
-    match restored {
-        Ok(()) => Ok(None),
-        Err(error) if state_dir::is_full(&error) => Ok(Some(Input::RestoreFull)),
-        Err(error) => Err(restore_error(last, error)),
-    }
-}
-
 /// Returns the mark of a node that was outvoted, unless applying its log again cannot clear it.
 pub(super) fn check_divergence<S: StateMachine>(
     applier: &Applier<S>,
@@ -213,14 +155,4 @@ pub(super) fn check_divergence<S: StateMachine>(
     }
     tracing::warn!(%index, "this node had diverged: it stops again unless it now agrees with the quorum");
     Ok(Some(mark))
-}
-
-/// Finds the cause of a failure to restore or clear a state machine on disk.
-pub(super) fn restore_error(last: EntryId, error: io::Error) -> LogError {
-    // Nothing is read from the storage, so these two kinds are about the snapshot.
-    let kinds = [io::ErrorKind::InvalidData, io::ErrorKind::Unsupported];
-    if last != EntryId::ZERO && kinds.contains(&error.kind()) {
-        return classify_restore_error(last, &error);
-    }
-    state_dir::error(error)
 }

@@ -5,6 +5,7 @@ use std::any::Any;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::{Arc, Mutex};
 
+use quorate_persist::StateDir;
 use quorate_raft::types::NodeId;
 use quorate_replica::apply::Divergence;
 use quorate_replica::apply::SkippablePanic;
@@ -18,7 +19,7 @@ use tokio_util::task::TaskTracker;
 
 use super::event_loop::EventLoop;
 use super::shared_loop::{Dispatcher, SharedLoop};
-use super::state_dir::StateDir;
+use super::state_dir::RealStateDir;
 use super::workers::Workers;
 use super::workers::applier::ApplierWorker;
 use crate::error::{NodeError, StartError};
@@ -33,7 +34,7 @@ pub(super) struct Shutdown {
     pub(super) stop_network: CancellationToken,
     /// Stops the event loop.
     pub(super) stop: CancellationToken,
-    pub(super) state_dir: StateDir,
+    pub(super) state_dir: RealStateDir,
     pub(super) exit: watch::Sender<Option<Result<(), NodeError>>>,
 }
 
@@ -42,7 +43,7 @@ impl Shutdown {
     pub(super) async fn finish(self, cause: NodeError) {
         if let NodeError::Storage(error) = &cause
             && matches!(**error, LogError::StateDamaged { .. })
-            && let Err(error) = self.state_dir.mark_damaged()
+            && let Err(error) = self.state_dir.set_damaged(true)
         {
             tracing::error!(%error, "cannot mark the state as damaged, so the next start will use it again");
         }

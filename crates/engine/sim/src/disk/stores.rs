@@ -5,8 +5,10 @@
 //! each state machine has the real store, on a simulated file system of its own (ADR 10).
 
 use std::io::{self, ErrorKind};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
+use quorate_persist::StateDir;
+use quorate_persist::failure::STATE_DIR;
 use quorate_raft::types::EntryId;
 use quorate_replica::state_machine::OnDisk;
 use quorate_store::{LsmStore, MemoryStore, Reader, Table};
@@ -205,5 +207,25 @@ impl SimDisk {
     /// Decides whether the next reads from the state directory fail.
     pub(crate) fn store_read_fails(&self) -> bool {
         self.state().should_fail(Fault::ReadError)
+    }
+}
+
+/// The state machine finds its stores without a path, and chooses the directory of a database.
+impl StateDir for SimDisk {
+    fn prepare(&self, _has_database: bool) -> io::Result<PathBuf> {
+        Ok(STATE_DIR.into())
+    }
+
+    fn replace_database(&self, open: impl FnOnce(&Path) -> io::Result<()>) -> io::Result<()> {
+        open(Path::new(STATE_DIR))
+    }
+
+    fn is_damaged(&self) -> io::Result<bool> {
+        Ok(self.is_store_marked())
+    }
+
+    fn set_damaged(&self, is_damaged: bool) -> io::Result<()> {
+        self.set_store_marked(is_damaged);
+        Ok(())
     }
 }

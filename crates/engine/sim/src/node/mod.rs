@@ -17,6 +17,7 @@ pub mod storage;
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
+use quorate_persist::transfer::ChunkJob;
 use quorate_raft::raft::Raft;
 use quorate_raft::status::{Role, Status};
 use quorate_raft::types::{ClusterId, Index, NodeId};
@@ -705,7 +706,9 @@ impl SimNode {
             Work::CloseSegment { through } => running.close_segment(env, through),
             Work::Scrub { has_read_error } => running.scrub(env, has_read_error),
             Work::Compact { through, keep } => running.compact(env, through, &keep),
-            Work::ReadChunk { to, last, chunk } => running.read_chunk(env, to, last, chunk),
+            Work::ReadChunk { to, last, chunk } => {
+                running.transfer(env, ChunkJob::Read(to, last, chunk))
+            }
             Work::ChunkJob => running.run_chunk_job(env),
         };
         if compacts && stopped == Stopped::No {
@@ -793,11 +796,11 @@ impl SimNode {
         let limits = &env.profile.limits;
         let voters = if env.voters.contains(&self.node) { env.voters.as_slice() } else { &[] };
         let found = storage::open(&fork, voters, limits.max_window_bytes, limits.segment_bytes);
-        let base = running.log.base();
-        let last = running.log.last();
+        let base = running.writer.log.base();
+        let last = running.writer.log.last();
         // Ask the log, not the Raft core, how many entries are damaged. The core counts an entry as
         // repaired even while a full disk delays its write.
-        let damaged = running.log.damaged().len();
+        let damaged = running.writer.log.damaged().len();
         let what = match found {
             // The reopened log may begin before `base`, because only whole segments are deleted. It
             // must not begin after `base`.

@@ -310,9 +310,9 @@ impl OnDisk for CombinedMachine {
     }
 
     fn install(&mut self, files: &dyn Files) -> io::Result<EntryId> {
+        let (own, files) = (&Part::of(files, LEDGER)?, &Part::of(files, GUEST)?);
         let (storage, ledger) = self.saved_ledger();
-        let id = storage.install(&Part::of(files, LEDGER), ledger)?;
-        let files = &Part::of(files, GUEST);
+        let id = storage.install(own, ledger)?;
         let guest_id = match &mut self.user {
             Some(user) => user.storage().install(files).and_then(|id| user.reload().map(|()| id)),
             None => self.ledger.extension_mut().map_or(Ok(id), |machine| machine.install(files)),

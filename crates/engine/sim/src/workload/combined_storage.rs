@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use quorate_raft::types::{EntryId, Index};
 use quorate_replica::state_machine::{FileInfo, Files, KeyValue, PeerScan, Pinned, Storage};
+use quorate_wal::read_verified;
 
 pub(super) const LEDGER: u8 = b'0';
 pub(super) const GUEST: u8 = b'1';
@@ -102,31 +103,36 @@ impl Pinned for CombinedPinned {
     }
 }
 
-/// The files of one of the stores, under their own names.
-pub(super) struct Part<'a> {
-    all: &'a dyn Files,
+/// The files of one of the stores, under their own names. They are read in advance, so that no fault
+/// of the disk comes between the installs of the two stores, which must act as one.
+#[derive(Default)]
+pub(super) struct Part {
     files: Vec<FileInfo>,
-    /// The position of each file in `all`.
-    positions: Vec<usize>,
+    contents: Vec<Vec<u8>>,
 }
 
-impl Part<'_> {
-    pub(super) fn of(all: &dyn Files, prefix: u8) -> Part<'_> {
-        let own = all.list().iter().enumerate().filter_map(|(position, info)| {
-            let name = info.name.strip_prefix(char::from(prefix))?.to_owned();
-            Some((FileInfo { name, ..*info }, position))
-        });
-        let (files, positions) = own.unzip();
-        Part { all, files, positions }
+impl Part {
+    pub(super) fn of(all: &dyn Files, prefix: u8) -> io::Result<Part> {
+        let mut part = Part::default();
+        for (file, info) in all.list().iter().enumerate() {
+            let Some(name) = info.name.strip_prefix(char::from(prefix)) else { continue };
+            let mut content = Vec::new();
+            read_verified(all, file, |_, piece| io::Write::write_all(&mut content, piece))?;
+            part.files.push(FileInfo { name: name.to_owned(), ..*info });
+            part.contents.push(content);
+        }
+        Ok(part)
     }
 }
 
-impl Files for Part<'_> {
+impl Files for Part {
     fn list(&self) -> &[FileInfo] {
         &self.files
     }
 
     fn read(&self, file: usize, offset: u64, buffer: &mut [u8]) -> io::Result<()> {
-        self.all.read(self.positions[file], offset, buffer)
+        let mut content = io::Cursor::new(&self.contents[file]);
+        content.set_position(offset);
+        io::Read::read_exact(&mut content, buffer)
     }
 }

@@ -19,8 +19,8 @@ use quorate_raft::types::{Index, NodeId};
 use quorate_replica::admin::AdminRequest;
 
 use crate::check::members::is_quorum;
-use crate::check::{Violation, abstention};
 use crate::check::user_machine::UserMachineCheck;
+use crate::check::{Violation, abstention};
 use crate::disk::SimDisk;
 use crate::faults::FaultInjector;
 use crate::faults::heal;
@@ -530,9 +530,8 @@ impl World {
 
     /// Whether wiped disks have left too few voters for an election. No progress is promised then.
     fn has_lost_quorum(&self) -> bool {
-        let voting = |node: NodeId| {
-            self.members.get(&node)?.raft().filter(|raft| !raft.is_rolled_back())
-        };
+        let voting =
+            |node: NodeId| self.members.get(&node)?.raft().filter(|raft| !raft.is_rolled_back());
         let mut survivors = self.env.checks.members().into_iter().filter_map(voting).peekable();
         survivors.peek().is_none()
             || survivors.any(|raft| !is_quorum(&raft.membership(), |node| voting(node).is_some()))

@@ -5,10 +5,10 @@ use std::sync::Arc;
 use std::sync::mpsc::{Receiver, RecvTimeoutError};
 use std::time::Duration;
 
+use quorate_persist::failure;
 use quorate_replica::state_machine::Storage;
 
 use crate::error::NodeError;
-use crate::runtime::state_dir;
 
 /// Without a checkpoint, the thread looks for work this often. That covers installs, repairs, and
 /// steps that have failed.
@@ -28,7 +28,7 @@ impl CompactionWorker {
         let mut was_full = false;
         while self.checkpoints.recv_timeout(pause) != Err(RecvTimeoutError::Disconnected) {
             let result = self.storage.compact_step();
-            let is_full = result.as_ref().is_err_and(state_dir::is_full);
+            let is_full = result.as_ref().is_err_and(failure::is_full);
             pause = if matches!(result, Ok(true)) { Duration::ZERO } else { PAUSE };
             match result {
                 Err(error) if is_full && !was_full => {

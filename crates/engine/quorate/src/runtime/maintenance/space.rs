@@ -6,12 +6,12 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use quorate_persist::failure::STATE_DIR;
 use quorate_replica::input::Input;
 
 use super::{Shared, Sleeper};
 use crate::error::NodeError;
 use crate::runtime::event::Inbox;
-use crate::runtime::state_dir::STATE_DIR;
 
 /// A fast disk can take tens of megabytes in this time, which the reserve must exceed.
 const INTERVAL: Duration = Duration::from_millis(100);
@@ -30,13 +30,13 @@ pub(crate) struct SpaceWorker {
 
 /// The size of a file system, in bytes.
 #[derive(Copy, Clone)]
-pub(in crate::runtime) struct Space {
+struct Space {
     total: u64,
-    pub(in crate::runtime) available: u64,
+    available: u64,
 }
 
 impl Space {
-    pub(in crate::runtime) fn of(path: &Path) -> io::Result<Space> {
+    fn of(path: &Path) -> io::Result<Space> {
         let stats = rustix::fs::statvfs(path)?;
         // Blocks that only root may use count as neither used nor available.
         let used = stats.f_blocks.saturating_sub(stats.f_bfree);

@@ -1,33 +1,30 @@
 //! The thread that owns the state machine: it applies committed entries and runs reads.
 
 use std::collections::VecDeque;
-use std::io;
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
+use quorate_persist::{SnapshotDir, checkpoint, state};
 use quorate_raft::types::{EntryId, Index, Term};
 use quorate_replica::apply::{Applier, PendingCheckpoint, VersionedHash};
 use quorate_replica::effect::{ApplyBatch, ProposalResponse};
 use quorate_replica::error::{ProposeError, ReadError};
 use quorate_replica::input::{Input, Ticket};
 use quorate_replica::state_machine::StateMachine;
-use quorate_wal::{
-    DivergenceMark, LogError, RealDisk, SnapshotFile, SnapshotOptions, StateStorage,
-};
+use quorate_wal::{DivergenceMark, RealDisk};
 use tokio::sync::{OwnedSemaphorePermit, mpsc};
 use tokio_util::sync::CancellationToken;
 
 use super::database::{ExportJob, Recipient};
-use super::snapshot::{SnapshotJob, request_compaction};
-use super::{Cancellable, enqueue};
-use crate::error::{NodeError, classify_restore_error};
+use super::enqueue;
+use super::snapshot::SnapshotJob;
+use crate::error::NodeError;
 use crate::runtime::clock::Clock;
 use crate::runtime::event::{AppliedPosition, Inbox, ReadRequest};
 use crate::runtime::maintenance;
 use crate::runtime::proposals::{Callers, ProposalQueue};
-use crate::runtime::state_dir::{self, StateDir};
-use crate::runtime::storage::restore_error;
+use crate::runtime::state_dir::RealStateDir;
 use crate::runtime::waiters::{Waiter, Waiters};
 use crate::status::Verification;
 use crate::telemetry::metrics::Counters;
@@ -71,15 +68,13 @@ pub(crate) struct ApplierWorker<S: StateMachine> {
     pub(super) inbox: Inbox,
     pub(super) proposal_queue: Arc<ProposalQueue>,
     pub(super) clock: Clock,
-    pub(super) disk: RealDisk,
-    pub(super) options: SnapshotOptions,
+    pub(super) dir: SnapshotDir<RealDisk>,
     pub(super) snapshots: mpsc::Sender<SnapshotJob>,
     pub(super) checkpoints: mpsc::Sender<PendingCheckpoint>,
     pub(super) exports: mpsc::Sender<ExportJob>,
     /// Those who wait for a snapshot of the database.
     pub(super) recipients: Vec<Recipient>,
-    pub(super) state: StateStorage,
-    pub(super) state_dir: StateDir,
+    pub(super) state_dir: RealStateDir,
     pub(super) stop: CancellationToken,
     pub(super) counters: Arc<Counters>,
     pub(super) maintenance: Arc<maintenance::Shared>,
@@ -149,10 +144,9 @@ impl<S: StateMachine> ApplierWorker<S> {
         Ok(())
     }
 
-    /// A restart may have interrupted the last compaction.
-    pub(super) fn resume_compaction(&self) {
-        if self.state != StateStorage::InMemory {
-            request_compaction(self.applier.storage(), &self.inbox, self.applier.compaction());
+    fn resume_compaction(&self) {
+        if let Some(input) = checkpoint::resume_compaction(&self.applier) {
+            self.inbox.report(input);
         }
     }
 
@@ -263,7 +257,7 @@ impl<S: StateMachine> ApplierWorker<S> {
     /// This must precede the report to the replica, which may lead to a snapshot or a new mark.
     fn unmark_diverged(&mut self) -> Result<(), NodeError> {
         if self.applier.poll_digest_met() {
-            DivergenceMark::remove(&self.disk).map_err(NodeError::storage)?;
+            DivergenceMark::remove(&self.dir.disk).map_err(NodeError::storage)?;
             *self.maintenance.outvoted_at() = None;
             tracing::info!("this node had diverged, but no longer contradicts the quorum");
         }
@@ -308,54 +302,22 @@ impl<S: StateMachine> ApplierWorker<S> {
         enqueue("snapshots", &self.snapshots, SnapshotJob::Write { meta, write })
     }
 
-    /// Replaces the state with a snapshot that was fetched from a peer. After a start on a full
-    /// disk, it may also be a local one, or none.
     fn restore(&mut self, last: EntryId) -> Result<(), NodeError> {
         // If the disk is full, there may be no commit for a long time.
         self.fail_exports();
-        let restored = if last == EntryId::ZERO {
-            self.state_dir.clear(&mut self.applier)
-        } else {
-            let file =
-                SnapshotFile::open(&self.disk, &self.options, last).map_err(NodeError::storage)?;
-            let file = file.expect("an installed snapshot exists until a newer one is taken");
-            let mut source = io::BufReader::new(Cancellable(file.reader(), &self.stop));
-            self.state_dir.install(&mut self.applier, &file, &mut source)
-        };
-        let input = match restored {
-            Ok(()) => {
-                tracing::info!(%last, "restored a snapshot from a peer");
-                self.counters.set_state_checksum(self.applier.applied(), self.applier.state_hash());
-                self.applier.restored()
-            }
-            Err(_) if self.stop.is_cancelled() => return Err(NodeError::Stopped),
-            Err(error) => restore_failed(last, error, self.state)?,
-        };
-        self.inbox.report(input);
+        let is_cancelled = || self.stop.is_cancelled();
+        let result =
+            state::restore(&mut self.applier, &self.dir, &self.state_dir, last, is_cancelled);
+        if result.is_ok() {
+            tracing::info!(%last, "restored a snapshot from a peer");
+            self.counters.set_state_checksum(self.applier.applied(), self.applier.state_hash());
+        } else if is_cancelled() {
+            return Err(NodeError::Stopped);
+        }
+        self.inbox.complete(result)?;
         self.waiters.on_state_changed(&self.applier);
         Ok(())
     }
-}
-
-/// Returns the input for the replica if a restore can be repeated, or else why the node must stop.
-pub(crate) fn restore_failed(
-    last: EntryId,
-    error: io::Error,
-    state: StateStorage,
-) -> Result<Input, NodeError> {
-    let error = if error.kind() == io::ErrorKind::Unsupported {
-        return Err(NodeError::binary_too_old(error));
-    } else if state == StateStorage::InMemory {
-        classify_restore_error(last, &error)
-    } else if state_dir::is_full(&error) {
-        return Ok(Input::RestoreFull);
-    } else {
-        restore_error(last, error)
-    };
-    if matches!(error, LogError::StateUnreadable { .. }) {
-        return Err(NodeError::Restore(Arc::new(error)));
-    }
-    Err(NodeError::storage(error))
 }
 
 pub(crate) fn serve_read<S: StateMachine>(

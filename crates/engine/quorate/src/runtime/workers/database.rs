@@ -4,27 +4,26 @@
 //! has been requested. The export thread then writes it to a file without a name.
 
 use std::io;
-use std::path::PathBuf;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::Instant;
 
+use quorate_persist::{Failure, SnapshotDir, StateDir, checkpoint};
 use quorate_raft::snapshot::SnapshotMeta;
 use quorate_raft::types::Term;
-use quorate_replica::apply::PendingCommit;
 use quorate_replica::input::Input;
 use quorate_replica::request::Maintenance;
 use quorate_replica::state_machine::{Snapshot, StateMachine};
-use quorate_wal::{LogError, RealDisk, SnapshotFile, SnapshotOptions, SnapshotWriter};
+use quorate_wal::disk::Disk;
+use quorate_wal::{LogError, RealDisk, SnapshotFile, SnapshotWriter};
 use tokio::sync::{OwnedSemaphorePermit, mpsc, oneshot};
 use tokio_util::sync::CancellationToken;
 
 use super::applier::ApplierWorker;
 use super::enqueue;
+use super::snapshot::finish_checkpoint;
 use crate::error::{BackupError, NodeError};
 use crate::runtime::event::{Event, Inbox};
 use crate::runtime::maintenance::Shared;
-use crate::runtime::maintenance::space::Space;
 use crate::status::Verification;
 
 /// The replica and the backups each wait for one snapshot at a time.
@@ -81,7 +80,7 @@ impl<S: StateMachine> ApplierWorker<S> {
         tracing::error!(
             "the database is damaged: restart this node to have it checked and replaced"
         );
-        if let Err(error) = self.state_dir.mark_damaged() {
+        if let Err(error) = self.state_dir.set_damaged(true) {
             tracing::error!(%error, "cannot mark the state as damaged, so the next start will use it again");
         }
     }
@@ -89,36 +88,26 @@ impl<S: StateMachine> ApplierWorker<S> {
     /// Takes a checkpoint, and captures the snapshots that have waited for it.
     pub(super) fn commit(&mut self, term: Term) -> Result<(), NodeError> {
         let start = Instant::now();
-        let PendingCommit { meta, write, maintenance } = self.applier.prepare_commit(term);
-        let must_verify = maintenance == Some(Maintenance::Verify);
-        let last = meta.last;
-        let written =
-            SnapshotWriter::begin_checkpoint(self.disk.clone(), self.options, meta.clone())
-                .and_then(|writer| writer.fill(write)?.finish());
-        let name = match written {
-            Ok(name) => name,
-            Err(error @ LogError::Full { .. }) => {
-                tracing::debug!(%last, %error, "no disk space for a checkpoint");
-                self.inbox.report(Input::CheckpointFull);
-                self.fail_exports();
-                if must_verify {
-                    let error = Some(error.to_string());
+        let pending = self.applier.prepare_commit(term);
+        let must_verify = pending.maintenance == Some(Maintenance::Verify);
+        let last = pending.meta.last;
+        let durable = checkpoint::write_commit(&self.dir, pending);
+        let saved = match durable.and_then(|durable| durable.commit(&mut self.applier)) {
+            Ok(saved) => saved,
+            Err(failure) => {
+                if must_verify && let Failure::Transient(transient) = &failure {
+                    let error = Some(transient.cause.to_string());
                     self.maintenance.status().verification =
                         Some(Verification { index: last.index, error, ..Verification::default() });
                 }
+                self.inbox.complete(Err(failure))?;
+                self.fail_exports();
                 return Ok(());
             }
-            Err(error) => return Err(NodeError::storage(error)),
         };
-        self.applier.commit(&meta).map_err(NodeError::state)?;
         self.counters.checkpoint.observe(start.elapsed());
         tracing::debug!(%last, duration = ?start.elapsed(), "committed the database");
-        self.maintenance.set_checkpoint(last);
-        self.inbox.report(Input::CheckpointTaken { name });
-        self.resume_compaction();
-        if !self.maintenance.is_damage_reported.load(Ordering::Relaxed) {
-            self.state_dir.on_checkpoint();
-        }
+        finish_checkpoint(saved, None, &self.state_dir, &self.maintenance, &self.inbox);
 
         if must_verify {
             self.applier.capture_verification();
@@ -134,11 +123,9 @@ impl<S: StateMachine> ApplierWorker<S> {
 
 /// Writes the snapshots of a database.
 pub(crate) struct ExportWorker {
-    pub(super) disk: RealDisk,
-    pub(super) options: SnapshotOptions,
+    pub(super) dir: SnapshotDir<RealDisk>,
     pub(super) jobs: mpsc::Receiver<ExportJob>,
     pub(super) inbox: Inbox,
-    pub(super) data_dir: PathBuf,
     pub(super) shared: Arc<Shared>,
     pub(super) stop: CancellationToken,
 }
@@ -146,10 +133,13 @@ pub(crate) struct ExportWorker {
 impl ExportWorker {
     /// Runs until the applier has exited.
     pub(crate) fn run(mut self) -> Result<(), NodeError> {
-        SnapshotWriter::clean_up(&self.disk).map_err(NodeError::storage)?;
+        SnapshotWriter::clean_up(&self.dir.disk).map_err(NodeError::storage)?;
         while let Some(ExportJob { meta, write, recipient }) = self.jobs.blocking_recv() {
             let last = meta.last;
-            match (self.write(meta, write, &recipient), recipient) {
+            let exported = self.dir.export_database(meta, |out| {
+                write(&mut Guarded { out, worker: &self, recipient: &recipient, allowance: 0 })
+            });
+            match (exported, recipient) {
                 (Ok(file), Recipient::Peers) => {
                     tracing::info!(%last, bytes = file.name().bytes, "wrote a snapshot for a peer");
                     self.inbox.blocking_send(Event::Exported(Box::new(file)));
@@ -172,17 +162,6 @@ impl ExportWorker {
         }
         Ok(())
     }
-
-    fn write(
-        &self,
-        meta: SnapshotMeta,
-        write: Snapshot,
-        recipient: &Recipient,
-    ) -> Result<SnapshotFile<RealDisk>, LogError> {
-        SnapshotWriter::begin(self.disk.clone(), self.options, meta)?
-            .fill(|out| write(&mut Guarded { out, worker: self, recipient, allowance: 0 }))?
-            .finish_unnamed()
-    }
 }
 
 /// Aborts a snapshot that is no longer needed, or that would fill the disk. A full disk can stop a
@@ -203,8 +182,7 @@ impl Guarded<'_> {
             return Err(io::Error::other("the snapshot is no longer needed"));
         }
         let reserved = self.worker.shared.status().reserved_bytes;
-        if Space::of(&self.worker.data_dir)?.available
-            < reserved.saturating_add(BYTES_PER_CHECK as u64)
+        if self.worker.dir.disk.available_bytes()? < reserved.saturating_add(BYTES_PER_CHECK as u64)
         {
             return Err(io::Error::other(format!(
                 "the snapshot would leave less than {reserved} bytes free: \

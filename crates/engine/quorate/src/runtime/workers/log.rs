@@ -6,15 +6,14 @@ use std::sync::Arc;
 use std::sync::mpsc::SyncSender;
 use std::time::Instant;
 
+use quorate_persist::log::{self, LogWriter, Synced};
 use quorate_raft::entry::Entry;
 use quorate_raft::ready::Write;
 use quorate_raft::types::{EntryId, Index};
 use quorate_replica::effect::FetchPurpose;
 use quorate_replica::input::Input;
 use quorate_replica::wire::PeerMessage;
-use quorate_wal::{
-    Log, LogError, PreallocatedSegment, ReadPlan, RealDisk, SegmentScrub, WriteRequest,
-};
+use quorate_wal::{LogError, PreallocatedSegment, ReadPlan, RealDisk, SegmentScrub};
 use tokio::sync::mpsc;
 
 use super::enqueue;
@@ -50,29 +49,30 @@ pub(super) struct ReadJob {
     plan: ReadPlan,
 }
 
-/// The writes that share the next fsync.
+/// The size of the writes that share the next fsync.
 #[derive(Default)]
-struct WriteBatch {
-    writes: Vec<Write>,
+pub(super) struct BatchSize {
+    writes: usize,
     bytes: usize,
 }
 
-impl WriteBatch {
-    fn push(&mut self, write: Write) {
+impl BatchSize {
+    fn add(&mut self, write: &Write) {
         self.bytes +=
             write.repaired.iter().chain(&write.entries).map(Entry::encoded_len).sum::<usize>();
-        self.writes.push(write);
+        self.writes += 1;
     }
 
     fn is_full(&self) -> bool {
-        self.writes.len() >= MAX_WRITES_PER_SYNC || self.bytes >= MAX_BYTES_PER_SYNC
+        self.writes >= MAX_WRITES_PER_SYNC || self.bytes >= MAX_BYTES_PER_SYNC
     }
 }
 
 /// Combines all waiting writes into one write and one fsync (group commit), then sends their
 /// messages.
 pub(crate) struct LogWorker {
-    pub(super) log: Log<RealDisk>,
+    pub(super) writer: LogWriter<RealDisk>,
+    pub(super) batch: BatchSize,
     pub(super) jobs: mpsc::Receiver<LogJob>,
     pub(super) reader: mpsc::Sender<ReadJob>,
     /// Asks the [`Preallocator`] for a segment of the given size.
@@ -82,51 +82,45 @@ pub(crate) struct LogWorker {
     pub(super) peers: Arc<Peers>,
     pub(super) inbox: Inbox,
     pub(super) counters: Arc<Counters>,
-    /// Set from a write that found the disk full until the Raft core has heard of it. The core
-    /// resends the writes that it issued in between, so they are dropped.
-    pub(super) disk_full: bool,
 }
 
 impl LogWorker {
     /// Runs until the event loop has exited and the queue is empty.
     pub(crate) fn run(mut self) -> Result<(), NodeError> {
-        let mut batch = WriteBatch::default();
         while let Some(job) = self.jobs.blocking_recv() {
             let mut next = Some(job);
             while let Some(job) = next {
-                self.handle(job, &mut batch)?;
-                next = if batch.is_full() { None } else { self.jobs.try_recv().ok() };
+                self.handle(job)?;
+                next = if self.batch.is_full() { None } else { self.jobs.try_recv().ok() };
             }
-            self.flush(&mut batch)?;
+            self.flush()?;
             self.prepare_next_segment()?;
         }
         // The preallocator must exit before the data directory is unlocked.
         drop(self.preallocate);
         while self.preallocated.blocking_recv().is_some() {}
         // Without the marker, the next start merely cannot prove where the log ended.
-        if let Err(error) = self.log.close() {
+        if let Err(error) = self.writer.log.close() {
             tracing::warn!(%error, "cannot write the CLOSED file");
         }
         Ok(())
     }
 
-    fn handle(&mut self, job: LogJob, batch: &mut WriteBatch) -> Result<(), NodeError> {
+    fn handle(&mut self, job: LogJob) -> Result<(), NodeError> {
         match job {
             LogJob::Write(write) => {
-                self.disk_full &= !write.after_disk_full;
-                if !self.disk_full {
-                    batch.push(write);
-                }
+                self.batch.add(&write);
+                self.writer.push(write);
             }
             LogJob::Fetch { purpose, from, through, max_bytes } => {
                 // The batch may contain the requested entries.
-                self.flush(batch)?;
-                match self.log.plan(from, through, max_bytes) {
+                self.flush()?;
+                match self.writer.log.plan(from, through, max_bytes) {
                     Some(plan) => enqueue("log reader", &self.reader, ReadJob { purpose, plan })?,
                     // The core has not yet heard of the latest compaction.
                     None => {
                         assert!(
-                            from <= self.log.base().index,
+                            from <= self.writer.log.base().index,
                             "only compacted entries can be missing"
                         );
                         self.inbox.report(Input::Fetched { purpose, entries: Vec::new() });
@@ -134,86 +128,54 @@ impl LogWorker {
                 }
             }
             LogJob::CloseSegment { through } => {
-                self.flush(batch)?;
-                match self.log.close_segment(through) {
-                    // The replica asks again.
-                    Err(LogError::Full { .. }) => {}
-                    result => result.map_err(NodeError::storage)?,
-                }
+                self.flush()?;
+                self.writer.close_segment(through).map_err(NodeError::storage)?;
             }
             LogJob::Plan { request: LogRequest { from, max_bytes, reply }, through } => {
-                let plan = self.log.plan(from, through, max_bytes);
+                let plan = self.writer.log.plan(from, through, max_bytes);
                 let _ = reply.send(plan.map_or(LogPlan::Gone, LogPlan::Read));
             }
             LogJob::PlanScrub(reply) => {
-                let _ = reply.try_send(self.log.plan_scrub());
+                let _ = reply.try_send(self.writer.log.plan_scrub());
             }
             LogJob::RetireSegment { segment, error } => {
-                self.flush(batch)?;
-                self.retire_segment(segment, &error)?;
+                self.flush()?;
+                if let Some(input) =
+                    self.writer.retire_segment(segment).map_err(NodeError::storage)?
+                {
+                    tracing::error!(%error, "a log segment is damaged or missing, and a checkpoint will replace it: check the disk");
+                    self.counters.log_scrub_errors.inc();
+                    self.inbox.report(input);
+                }
             }
             LogJob::Compact { through, keep } => {
-                self.flush(batch)?;
-                match self.log.compact(through, &keep) {
-                    Err(error @ LogError::Full { .. }) => {
-                        tracing::warn!(%error, "cannot compact the log, will retry");
-                    }
-                    result => drop(result.map_err(NodeError::storage)?),
-                }
-                self.inbox.report(Input::Compacted { base: self.log.base() });
+                self.flush()?;
+                self.inbox.complete(self.writer.compact(through, &keep))?;
             }
         }
-        Ok(())
-    }
-
-    fn retire_segment(&mut self, segment: u64, error: &LogError) -> Result<(), NodeError> {
-        let through = match self.log.retire_segment(segment) {
-            Ok(Some(through)) => through,
-            // A compaction has overtaken the scrub.
-            Ok(None) => return Ok(()),
-            // A checkpoint may still fit, and saves the entries. The next scrub does the rest.
-            Err(LogError::Full { .. }) => Index(0),
-            Err(error) => return Err(NodeError::storage(error)),
-        };
-        tracing::error!(%error, "a log segment is damaged or missing, and a checkpoint will replace it: check the disk");
-        self.counters.log_scrub_errors.inc();
-        self.inbox.report(Input::LogDamaged { through });
         Ok(())
     }
 
     /// Writes and syncs the batch, and releases the messages of the writes that became durable.
-    fn flush(&mut self, batch: &mut WriteBatch) -> Result<(), NodeError> {
-        let writes = std::mem::take(batch).writes;
-        if writes.is_empty() {
+    fn flush(&mut self) -> Result<(), NodeError> {
+        self.batch = BatchSize::default();
+        if !self.writer.has_queued() {
             return Ok(());
         }
-        let contents: Vec<WriteRequest<'_>> = writes.iter().map(WriteRequest::from).collect();
-        let before = self.log.written_bytes();
-        let full = match self.log.write(&contents) {
-            Err(error @ LogError::Full { .. }) => Some(error),
-            result => result.map(|()| None).map_err(NodeError::storage)?,
-        };
+        let before = self.writer.log.written_bytes();
+        self.writer.write(MAX_WRITES_PER_SYNC).map_err(NodeError::storage)?;
         let start = Instant::now();
-        let durable = self.log.sync().map_err(NodeError::storage)?;
-        let written = self.log.written_bytes() - before;
+        let Synced { through, mut messages, refused } =
+            self.writer.sync().map_err(NodeError::storage)?;
+        let written = self.writer.log.written_bytes() - before;
         if written > 0 {
             self.counters.fsync.observe(start.elapsed());
             self.counters.log_written_bytes.inc_by(written);
         }
-        let mut released = Vec::new();
-        let mut first_rejected = None;
-        for write in writes {
-            if write.number > durable.number() {
-                // Its messages would claim that it is durable.
-                first_rejected.get_or_insert(write.number);
-                continue;
-            }
-            released.extend(write.barrier.release(durable));
-        }
         // Writes that shared the fsync also share one acknowledgement.
-        released.dedup_by(|next, kept| kept.merge(next));
+        messages.dedup_by(|next, kept| kept.merge(next));
         let mut dropped = Vec::new();
-        for envelope in released {
+        for envelope in messages {
             let to = envelope.to;
             if self.peers.send(to, &PeerMessage::Raft(envelope)) == Err(SendFailure::Dropped) {
                 dropped.push(to);
@@ -221,14 +183,12 @@ impl LogWorker {
         }
         dropped.sort_unstable();
         dropped.dedup();
-        self.inbox.report(Input::Persisted(durable.number()));
+        self.inbox.report(Input::Persisted(through));
         for peer in dropped {
             self.inbox.report(Input::Dropped { peer });
         }
-        assert!(full.is_some() == first_rejected.is_some(), "only a full disk rejects writes");
-        if let (Some(error), Some(from)) = (full, first_rejected) {
-            tracing::debug!(%error, "no disk space for a write");
-            self.disk_full = true;
+        if let Some(from) = refused {
+            tracing::debug!("no disk space for a write");
             self.inbox.report(Input::DiskFull { from });
         }
         Ok(())
@@ -237,9 +197,10 @@ impl LogWorker {
     /// Hands a preallocated segment to the log, and requests the next one when it is due.
     fn prepare_next_segment(&mut self) -> Result<(), NodeError> {
         if let Ok(segment) = self.preallocated.try_recv() {
-            self.log.set_preallocated(segment);
+            self.writer.log.set_preallocated(segment);
         }
-        self.log
+        self.writer
+            .log
             .preallocation_due()
             .map_or(Ok(()), |len| enqueue("prealloc", &self.preallocate, len))
     }
@@ -256,11 +217,7 @@ impl ReaderWorker {
     /// Runs until the log thread has exited.
     pub(crate) fn run(mut self) -> Result<(), NodeError> {
         while let Some(ReadJob { purpose, plan }) = self.jobs.blocking_recv() {
-            let entries = match plan.read(&self.disk) {
-                Err(LogError::Compacted { .. }) => Vec::new(),
-                result => result.map_err(NodeError::storage)?,
-            };
-            self.inbox.report(Input::Fetched { purpose, entries });
+            self.inbox.report(log::fetch(&self.disk, purpose, &plan).map_err(NodeError::storage)?);
         }
         Ok(())
     }
@@ -277,10 +234,7 @@ impl Preallocator {
     /// Runs until the log thread has exited.
     pub(crate) fn run(mut self) -> Result<(), NodeError> {
         while let Some(len) = self.jobs.blocking_recv() {
-            let segment = match PreallocatedSegment::prepare(&self.disk, len) {
-                Err(LogError::Full { .. }) => None,
-                result => Some(result.map_err(NodeError::storage)?),
-            };
+            let segment = log::preallocate(&self.disk, len).map_err(NodeError::storage)?;
             // The log thread may have failed in the meantime.
             let _ = self.segments.blocking_send(segment);
         }
@@ -298,7 +252,7 @@ mod tests {
     use quorate_raft::stored::Stored;
     use quorate_raft::types::NodeId;
 
-    use super::{MAX_BYTES_PER_SYNC, WriteBatch};
+    use super::{BatchSize, MAX_BYTES_PER_SYNC};
 
     #[test]
     fn one_fsync_covers_a_bounded_number_of_bytes() {
@@ -308,14 +262,14 @@ mod tests {
         raft.step(Input::Campaign);
         let vote = raft.ready().write.expect("the vote is written");
         raft.step(Input::Persisted(vote.number));
-        let mut batch = WriteBatch::default();
+        let mut batch = BatchSize::default();
         let command_bytes = 1 << 20;
         while !batch.is_full() {
             let command = Bytes::from(vec![0; command_bytes]);
             raft.step(Input::Propose { ticket: 1, command, timestamp_ms: 0 });
-            batch.push(raft.ready().write.expect("the command is written"));
+            batch.add(&raft.ready().write.expect("the command is written"));
             assert!(batch.bytes < MAX_BYTES_PER_SYNC + 2 * command_bytes, "{} bytes", batch.bytes);
         }
-        assert!(batch.writes.len() > 8, "several writes share one fsync");
+        assert!(batch.writes > 8, "several writes share one fsync");
     }
 }

@@ -1,26 +1,29 @@
 //! The threads that may block: [`log`] I/O, the [`applier`], and [`snapshot`] I/O. Each takes jobs
-//! from its own bounded queue and reports the results to the event loop.
+//! from its own bounded queue and reports the results to the event loop. The work on the disk
+//! itself is in [`quorate_persist`], which the simulator runs too.
 
 pub(crate) mod applier;
 pub(crate) mod database;
 pub(super) mod log;
 pub(crate) mod snapshot;
 
-use std::collections::{BTreeMap, VecDeque};
-use std::io;
+use std::collections::VecDeque;
 use std::sync::{Arc, mpsc as blocking};
 
+use quorate_persist::SnapshotDir;
+use quorate_persist::log::LogWriter;
+use quorate_persist::transfer::{ChunkJob, Transfers};
 use quorate_raft::types::{EntryId, Index};
 use quorate_replica::apply::Applier;
 use quorate_replica::state_machine::StateMachine;
-use quorate_wal::{Log, RealDisk, SnapshotOptions, StateStorage};
+use quorate_wal::{Log, RealDisk};
 use tokio::sync::mpsc::{self, error::TrySendError};
 use tokio_util::sync::CancellationToken;
 
 use self::applier::{ApplierJob, ApplierWorker, MAX_APPLIER_QUEUE_LEN};
 use self::database::{ExportWorker, MAX_EXPORT_QUEUE_LEN, Recipient};
-use self::log::{LogJob, LogWorker, Preallocator, ReaderWorker};
-use self::snapshot::{CheckpointWorker, ChunkJob, ChunkWorker, SnapshotWorker};
+use self::log::{BatchSize, LogJob, LogWorker, Preallocator, ReaderWorker};
+use self::snapshot::{CheckpointWorker, ChunkWorker, PeerJob, SnapshotWorker};
 use super::clock::Clock;
 use super::event::{Inbox, LogRequest};
 use super::maintenance::compaction::CompactionWorker;
@@ -29,7 +32,7 @@ use super::maintenance::scrub::ScrubWorker;
 use super::maintenance::space::SpaceWorker;
 use super::maintenance::{Shared, Sleeper};
 use super::proposals::ProposalQueue;
-use super::state_dir::StateDir;
+use super::state_dir::RealStateDir;
 use super::waiters::Waiters;
 use crate::config::Config;
 use crate::error::NodeError;
@@ -49,7 +52,7 @@ const MAX_REPAIR_QUEUE_LEN: usize = 8;
 pub(super) struct Jobs {
     log: mpsc::Sender<LogJob>,
     pub(super) applier: mpsc::Sender<ApplierJob>,
-    chunks: mpsc::Sender<ChunkJob>,
+    chunks: mpsc::Sender<PeerJob>,
     pub(super) scan_responses: blocking::SyncSender<ScanResponse>,
     has_database: bool,
     /// Dropping these ends the threads that take no jobs.
@@ -60,7 +63,7 @@ pub(super) struct Jobs {
 pub(super) struct Queues {
     log: mpsc::Receiver<LogJob>,
     pub(super) applier: mpsc::Receiver<ApplierJob>,
-    chunks: mpsc::Receiver<ChunkJob>,
+    chunks: mpsc::Receiver<PeerJob>,
     scan_responses: blocking::Receiver<ScanResponse>,
     space: Sleeper,
     scrub: Sleeper,
@@ -103,8 +106,8 @@ impl Jobs {
         enqueue("applier", &self.applier, job)
     }
 
-    pub(super) fn chunks(&self, job: ChunkJob) -> Result<(), NodeError> {
-        enqueue("chunks", &self.chunks, job)
+    pub(super) fn chunks(&self, job: ChunkJob<RealDisk>) -> Result<(), NodeError> {
+        enqueue("chunks", &self.chunks, PeerJob::Chunk(job))
     }
 
     /// Asks for a snapshot of a state on disk, for the peers.
@@ -117,7 +120,7 @@ impl Jobs {
     }
 
     /// Queues a peer's scan, unless the queue is busy. The peer then asks again.
-    pub(super) fn scan(&self, job: ChunkJob) {
+    pub(super) fn scan(&self, job: PeerJob) {
         offer(&self.chunks, job);
     }
 
@@ -142,25 +145,11 @@ fn enqueue<T>(component: &'static str, queue: &mpsc::Sender<T>, job: T) -> Resul
     })
 }
 
-/// A snapshot stream that fails once the node is stopping, which should not take minutes.
-struct Cancellable<'a, T>(T, &'a CancellationToken);
-
-impl<T: io::Read> io::Read for Cancellable<'_, T> {
-    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        if self.1.is_cancelled() {
-            return Err(io::Error::other(NodeError::Stopped));
-        }
-        self.0.read(buffer)
-    }
-}
-
 /// What the workers need besides the log and the applier.
 pub(super) struct WorkerContext {
-    pub(super) disk: RealDisk,
-    pub(super) state: StateStorage,
-    pub(super) state_dir: StateDir,
+    pub(super) dir: SnapshotDir<RealDisk>,
+    pub(super) state_dir: RealStateDir,
     pub(super) stop: CancellationToken,
-    pub(super) snapshot_options: SnapshotOptions,
     pub(super) peers: Arc<Peers>,
     pub(super) inbox: Inbox,
     pub(super) proposal_queue: Arc<ProposalQueue>,
@@ -198,11 +187,9 @@ impl WorkerContext {
         mut applier: Applier<S>,
     ) -> Workers<S> {
         let WorkerContext {
-            disk,
-            state,
+            dir,
             state_dir,
             stop,
-            snapshot_options: options,
             peers,
             inbox,
             proposal_queue,
@@ -214,6 +201,7 @@ impl WorkerContext {
             maintenance: shared,
         } = self;
         let storage = applier.storage().cloned();
+        let SnapshotDir { disk, options } = dir.clone();
         let data_dir = state_dir.0.clone();
         let (repairs, repair_queue) = blocking::sync_channel(MAX_REPAIR_QUEUE_LEN);
         let (saved, checkpoints) = blocking::sync_channel(1);
@@ -225,20 +213,19 @@ impl WorkerContext {
         // The queue has capacity for one job of each kind.
         let (snapshot_jobs, snapshot_queue) = mpsc::channel(2);
         let (export_jobs, export_queue) = mpsc::channel(MAX_EXPORT_QUEUE_LEN);
-        let is_on_disk = state != StateStorage::InMemory;
+        let is_on_disk = applier.is_on_disk();
+        let transfers = Transfers::new(dir.clone(), &applier);
         let awaits_digest = shared.outvoted_at().is_some();
         Workers {
             exports: applier.has_database().then(|| ExportWorker {
-                disk: disk.clone(),
-                options,
+                dir: dir.clone(),
                 jobs: export_queue,
-                data_dir: data_dir.clone(),
                 shared: Arc::clone(&shared),
                 inbox: inbox.clone(),
                 stop: stop.clone(),
             }),
             log: LogWorker {
-                log,
+                writer: LogWriter::new(log),
                 jobs: queues.log,
                 reader: reader_jobs,
                 preallocate,
@@ -246,7 +233,7 @@ impl WorkerContext {
                 peers: Arc::clone(&peers),
                 inbox: inbox.clone(),
                 counters: Arc::clone(&counters),
-                disk_full: false,
+                batch: BatchSize::default(),
             },
             reader: ReaderWorker { disk: disk.clone(), jobs: reader_queue, inbox: inbox.clone() },
             preallocator: Preallocator { disk: disk.clone(), jobs: preallocate_queue, segments },
@@ -256,9 +243,7 @@ impl WorkerContext {
                 inbox: inbox.clone(),
                 proposal_queue,
                 clock,
-                disk: disk.clone(),
-                options,
-                state,
+                dir: dir.clone(),
                 stop: stop.clone(),
                 snapshots: snapshot_jobs,
                 checkpoints: checkpoint_jobs,
@@ -274,8 +259,7 @@ impl WorkerContext {
                 log_end,
             },
             checkpoints: storage.clone().map(|storage| CheckpointWorker {
-                disk: disk.clone(),
-                options,
+                dir: dir.clone(),
                 state_dir,
                 storage,
                 shared: Arc::clone(&shared),
@@ -297,8 +281,8 @@ impl WorkerContext {
                 stop,
             }),
             scrub: (is_on_disk && config.scrub_bytes_per_second > 0).then(|| ScrubWorker {
-                storage: storage.clone(),
-                disk: disk.clone(),
+                storage,
+                disk,
                 options,
                 log: queues.scrub_to_log,
                 inbox: inbox.clone(),
@@ -308,33 +292,19 @@ impl WorkerContext {
                 sleeper: queues.scrub,
             }),
             space: SpaceWorker {
-                data_dir: data_dir.clone(),
+                data_dir,
                 reserved_bytes: config.reserved_bytes,
                 shared: Arc::clone(&shared),
                 inbox: inbox.clone(),
                 sleeper: queues.space,
             },
             snapshots: SnapshotWorker {
-                disk: disk.clone(),
-                options,
+                dir,
                 jobs: snapshot_queue,
                 shared: Arc::clone(&shared),
                 inbox: inbox.clone(),
             },
-            chunks: ChunkWorker {
-                disk,
-                options,
-                jobs: queues.chunks,
-                inbox,
-                incoming: None,
-                has_space: false,
-                data_dir,
-                storage,
-                is_on_disk,
-                exports: BTreeMap::new(),
-                shared,
-                peers,
-            },
+            chunks: ChunkWorker { transfers, jobs: queues.chunks, inbox, shared, peers },
         }
     }
 }

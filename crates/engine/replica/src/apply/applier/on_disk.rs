@@ -174,6 +174,16 @@ impl<S: StateMachine> Applier<S> {
         (is_damaged != was_reported).then_some(Input::StateDamaged(is_damaged))
     }
 
+    /// Whether the replica was last told that the storage is damaged.
+    pub fn is_damage_reported(&self) -> bool {
+        self.storage.as_ref().is_some_and(|storage| storage.is_damage_reported)
+    }
+
+    /// Whether a store or a database has been opened.
+    pub fn is_on_disk(&self) -> bool {
+        self.storage.is_some()
+    }
+
     /// Reads the file of the checkpoint that the opened storage holds.
     ///
     /// # Errors

@@ -1,45 +1,43 @@
-//! A running node: the production replica, log and applier, over the simulated disk. This file
-//! replaces the async runtime: it executes effects and feeds their results back as inputs. Turns,
-//! writes, syncs and applies are separate events with their own delays, so a crash can happen
+//! A running node: the production replica, applier and disk steps, over the simulated disk. This
+//! module replaces the async runtime: it executes effects and feeds their results back as inputs.
+//! Turns, writes, syncs and applies are separate events with their own delays, so a crash can happen
 //! between any two.
 
 mod checkpoints;
 mod damage;
 mod database;
-mod exports;
 mod handshake;
 mod log_worker;
+mod maintenance;
+mod restore;
 mod rollback;
 mod snapshots;
 
 use std::collections::{BTreeMap, VecDeque};
-use std::path::Path;
 
+use quorate_persist::log::LogWriter;
+use quorate_persist::transfer::{ChunkJob, Transfers};
+use quorate_persist::{Failure, SnapshotDir, Transient, checkpoint, state};
 use quorate_raft::config::Config;
 use quorate_raft::message::Message;
 use quorate_raft::raft::Raft;
-use quorate_raft::ready::{RaftEvent, Write};
-use quorate_raft::snapshot::SnapshotMeta;
+use quorate_raft::ready::RaftEvent;
 use quorate_raft::status::Role;
-use quorate_raft::types::{ClusterId, EntryId, Index, NodeId, Term, WriteNumber};
+use quorate_raft::types::{ClusterId, EntryId, Index, NodeId, Term};
 use quorate_replica::admin::AdminRequest;
-use quorate_replica::apply::{Applier, Divergence, DivergenceKind, PendingCheckpoint};
-use quorate_replica::effect::{ApplyBatch, Effect, FetchPurpose};
+use quorate_replica::apply::{Applier, Divergence, DivergenceKind};
+use quorate_replica::effect::{ApplyBatch, Effect};
 use quorate_replica::error::ProposeError;
 use quorate_replica::input::{Input, Now, Ticket};
 use quorate_replica::replica::Replica;
-use quorate_replica::state_machine::Snapshot;
 use quorate_replica::state_machine::StateMachine;
 use quorate_replica::wire;
 use quorate_replica::wire::PeerMessage;
-use quorate_wal::{
-    Identity, IncomingSnapshot, Log, LogError, Outgoing, Owner, PreallocatedSegment, ReadPlan,
-    SnapshotWriter, StateStorage,
-};
+use quorate_wal::{Identity, LogError, Owner, PreallocatedSegment};
 
-use self::checkpoints::{Stall, WrittenCheckpoint};
+use self::checkpoints::Checkpoints;
 use self::rollback::RollbackMonitor;
-use self::snapshots::ChunkJob;
+use self::snapshots::Snapshots;
 use crate::check::successor::AppliedEarlier;
 use crate::check::{NodeView, Violation};
 use crate::disk::{SimDisk, SimFile, StoreDamage};
@@ -67,28 +65,19 @@ pub(crate) struct Process {
     /// The limits of the run, as this start of the node varies them.
     limits: Limits,
     replica: Replica,
-    pub(crate) log: Log<SimDisk>,
+    pub(crate) writer: LogWriter<SimDisk>,
     pub(crate) disk: SimDisk,
+    dir: SnapshotDir<SimDisk>,
     /// The incarnation of this node, and the incarnations that it has recorded for its peers.
     identity: Identity<SimDisk>,
     pub(crate) applier: Applier<CombinedMachine>,
     inbox: VecDeque<Input>,
     turn_is_due: bool,
     timer: Timer,
-    /// Writes that wait for the log worker.
-    pub(crate) writes: VecDeque<Write>,
-    /// Writes that are being written or synced.
-    pub(crate) writing: Vec<Write>,
-    pub(crate) log_is_busy: bool,
+    log_is_busy: bool,
     /// The preallocated file for the next log segment, until the log takes it. `Some(None)` if the
     /// disk had no space for the file.
-    pub(crate) spare: Option<Option<PreallocatedSegment<SimFile>>>,
-    /// Whether new writes are dropped: a write failed on a full disk, and the core has not reacted
-    /// to that yet.
-    pub(crate) refuses: bool,
-    /// The first write that failed on a full disk. It is reported to the core after the earlier
-    /// writes are synced.
-    pub(crate) refused: Option<WriteNumber>,
+    spare: Option<Option<PreallocatedSegment<SimFile>>>,
     to_apply: VecDeque<ToApply>,
     applier_is_busy: bool,
     applied_earlier: AppliedEarlier,
@@ -97,7 +86,11 @@ pub(crate) struct Process {
     pub(crate) fingerprints_seen: usize,
     /// How many results of the user's state machine have been compared with those on other nodes.
     records_seen: usize,
-    pub(crate) snapshots: SnapshotWork,
+    snapshots: Snapshots,
+    transfers: Transfers<SimDisk>,
+    checkpoints: Checkpoints,
+    /// Whether the peers wait for a snapshot of the database.
+    is_export_wanted: bool,
     requests: BTreeMap<Ticket, Request>,
     /// The pending operator requests, by ticket.
     cluster_tickets: BTreeMap<Ticket, AdminRequest>,
@@ -115,31 +108,6 @@ pub(crate) struct Process {
     rollback: RollbackMonitor,
     /// The last vote that the node asked the log to write: term and candidate.
     voted: Option<(Term, NodeId)>,
-}
-
-/// The snapshots that a node writes and receives (`snapshots.rs`).
-#[derive(Default)]
-pub(crate) struct SnapshotWork {
-    /// A snapshot that was taken and is not written yet.
-    pub(crate) taken: Option<(SnapshotMeta, Snapshot)>,
-    /// A snapshot that is written and not durable yet.
-    pub(crate) written: Option<SnapshotWriter<SimDisk>>,
-    /// A checkpoint that was taken and is not written yet.
-    pub(crate) checkpoint: Option<PendingCheckpoint>,
-    /// A checkpoint whose file is durable, and whose changes are not saved yet.
-    unsaved: Option<WrittenCheckpoint>,
-    /// The fault that keeps the checkpoint from being saved.
-    stall: Option<Stall>,
-    /// The queue of the chunk thread.
-    jobs: VecDeque<ChunkJob>,
-    /// Whether an event is already scheduled for the next job.
-    is_job_due: bool,
-    /// The checkpoints that are pinned for peers.
-    exports: BTreeMap<EntryId, Outgoing<SimDisk>>,
-    /// Whether the peers wait for a snapshot of the database.
-    is_export_wanted: bool,
-    /// The snapshot that the node is receiving from a peer, chunk by chunk.
-    pub(crate) incoming: Option<IncomingSnapshot<SimDisk>>,
 }
 
 /// Whether a simulated node stops after an action, such as a turn or a disk operation, and why.
@@ -215,16 +183,13 @@ impl Process {
         }
         let mut applier = Applier::new(machine, max_level, limits.tables.clone());
         let damaged_store = disk.store_damage().map(|_| disk.state_storage());
-        let id = applier.open(Path::new("state"), max_unsaved_bytes, disk.is_store_marked());
-        let id = id.map_err(|error| {
+        let state = state::open(&mut applier, &disk, max_unsaved_bytes).map_err(|error| {
             StartError::Violation(Violation::safety("an intact store opens", error.to_string()))
         })?;
         if let Some(error) = applier.fatal_damage().filter(|_| damaged_store.is_none()) {
             let violation = Violation::safety("an intact store is used again", error.to_string());
             return Err(StartError::Violation(violation));
         }
-        disk.set_store_marked(applier.fatal_damage().is_some());
-        let state = id.map_or(StateStorage::InMemory, StateStorage::OnDisk);
         let owner = Owner { cluster, node };
         let opened = storage::open_directory(&disk, owner, incarnation, &limits, max_level, state);
         let opened = opened.map_err(|error| {
@@ -243,35 +208,38 @@ impl Process {
         let voted = stored.hard_state.vote.map(|vote| (stored.hard_state.term, vote));
         let mut timer = Timer::start(pid, clock, env.now_us);
         timer.set_deadline(env, 1);
-        let resumes = stored.snapshot.as_ref().is_some_and(|meta| Some(meta.checkpoint_id()) == id);
+        let options =
+            storage::snapshot_options(identity.cluster().id, &env.profile.limits, max_level);
+        let dir = SnapshotDir { disk: disk.clone(), options };
+        let loaded = restore::load(env, node, &mut applier, &dir, state, &stored)?;
         let core = config::core_config(pid, identity.incarnation(), &env.profile, &limits);
-        let raft =
-            Raft::new(Config { checkpoints: id.is_some(), features: max_level, ..core }, stored);
+        let checkpoints = applier.is_on_disk();
+        let raft = Raft::new(Config { checkpoints, features: max_level, ..core }, stored);
         let mut running = Process {
             pid,
             stage,
             replica: Replica::new(config::replica_config(pid, &env.profile, &limits), raft)
                 .with_command_type::<<CombinedMachine as StateMachine>::Command>(),
             limits,
-            log,
+            writer: LogWriter::new(log),
+            snapshots: Snapshots::default(),
+            transfers: Transfers::new(dir.clone(), &applier),
             disk,
+            dir,
             identity,
             applier,
             inbox: VecDeque::new(),
             turn_is_due: false,
             timer,
-            writes: VecDeque::new(),
-            writing: Vec::new(),
             log_is_busy: false,
             spare: None,
-            refuses: false,
-            refused: None,
             to_apply: VecDeque::new(),
             applier_is_busy: false,
             applied_earlier: AppliedEarlier::default(),
             fingerprints_seen: 0,
             records_seen: 0,
-            snapshots: SnapshotWork::default(),
+            checkpoints: Checkpoints::default(),
+            is_export_wanted: false,
             requests: BTreeMap::new(),
             cluster_tickets: BTreeMap::new(),
             ticket_last: 0,
@@ -282,11 +250,11 @@ impl Process {
             rollback: RollbackMonitor::default(),
             voted,
         };
-        running.load_state(env, resumes)?;
+        running.on_loaded(env, loaded).map_err(StartError::Violation)?;
         running.check_store_is_kept(env, damaged_store).map_err(StartError::Violation)?;
         running.report_damage(env);
-        if id.is_some() {
-            running.request_compaction(env, running.applier.compaction());
+        if let Some(input) = checkpoint::resume_compaction(&running.applier) {
+            running.enqueue(env, input);
         }
         running.connect(env);
         Ok(running)
@@ -315,6 +283,36 @@ impl Process {
         self.take_ticks(env);
         self.inbox.push_back(input);
         self.wake(env);
+    }
+
+    /// Passes the result of a step to the replica.
+    fn report(&mut self, env: &mut Env, input: Input) -> Stopped {
+        self.enqueue(env, input);
+        Stopped::No
+    }
+
+    /// Counts a transient failure, and passes it to the replica. Any other stops the node.
+    fn fails(&mut self, env: &mut Env, failure: Failure) -> Stopped {
+        match failure {
+            Failure::Transient(Transient { what, cause, inputs }) => {
+                env.count(what);
+                env.log(self.pid.node, || format!("{what}: {cause}"));
+                inputs.into_iter().for_each(|input| self.enqueue(env, input));
+                Stopped::No
+            }
+            Failure::Fatal(error) => self.stops(env, &error),
+            Failure::BinaryTooOld(error) => {
+                env.log_node(self.pid.node, || format!("does not fetch the snapshot: {error}"));
+                env.count("feature level: an older binary did not fetch a snapshot");
+                Stopped::Level
+            }
+        }
+    }
+
+    /// The disk has failed, so the node stops.
+    fn stops(&self, env: &mut Env, error: &LogError) -> Stopped {
+        env.log_node(self.pid.node, || format!("stops: {error}"));
+        Stopped::Disk
     }
 
     /// Handles a timer alarm: schedules a turn if the node's deadline is reached.
@@ -513,14 +511,11 @@ impl Process {
             Effect::Send { to, message } => self.send(env, to, &message)?,
             Effect::Persist(write) => {
                 env.log_node(node, || format::write(&write));
-                self.refuses &= !write.after_disk_full;
-                if self.refuses {
-                    // The core issued this write before it learned that the disk is full, so the
-                    // write is dropped.
-                    env.checks.on_disk_full(node, write.number);
-                } else {
-                    self.writes.push_back(write);
+                let number = write.number;
+                if self.writer.push(write) {
                     self.wake_log(env);
+                } else {
+                    env.checks.on_disk_full(node, number);
                 }
             }
             Effect::Apply(batch) => self.hand_to_applier(env, ToApply::Batch(batch)),
@@ -547,7 +542,7 @@ impl Process {
                 env.after(delay, Event::Work(self.pid, Work::ReadChunk { to, last, chunk }));
             }
             Effect::StoreChunk { chunk, bytes } => {
-                self.queue_chunk_job(env, ChunkJob::Store { chunk, bytes })
+                self.queue_chunk_job(env, ChunkJob::Store(chunk, bytes))
             }
             Effect::DiscardSnapshot => self.queue_chunk_job(env, ChunkJob::Discard),
             Effect::Respond { ticket, response } => {
@@ -584,7 +579,7 @@ impl Process {
                 self.hand_to_applier(env, ToApply::Export)
             }
             Effect::ExportSnapshot => self.queue_chunk_job(env, ChunkJob::Export),
-            Effect::RemoveSnapshot { last } => self.queue_chunk_job(env, ChunkJob::Remove { last }),
+            Effect::RemoveSnapshot { last } => self.queue_chunk_job(env, ChunkJob::Remove(last)),
             Effect::CloseSegment { through } => {
                 let delay = env.delays.between(10, 2_000);
                 env.after(delay, Event::Work(self.pid, Work::CloseSegment { through }));
@@ -642,52 +637,6 @@ impl Process {
         count_event(env, event);
         env.log(node, || format!("{event:?}"));
         Ok(())
-    }
-
-    /// Looks up the positions of the wanted entries in the log. The entries are read in a later
-    /// event, while writes continue.
-    pub(crate) fn plan(&mut self, env: &mut Env, wanted: Fetch) -> Stopped {
-        let Fetch { purpose, from, through, max_bytes } = wanted;
-        match self.log.plan(from, through, max_bytes) {
-            Some(plan) => {
-                let delay = env.delays.between(50, 2_000);
-                env.after(
-                    delay,
-                    Event::Work(self.pid, Work::FetchRead { purpose, plan: Box::new(plan) }),
-                );
-            }
-            // The wanted entries have been compacted.
-            None if from <= self.log.base().index => {
-                self.enqueue(env, Input::Fetched { purpose, entries: Vec::new() });
-            }
-            // The wanted entries are not written yet: retry later.
-            None => env.after(1_000, Event::Work(self.pid, Work::FetchPlan(wanted))),
-        }
-        Stopped::No
-    }
-
-    /// Reads the log entries that `plan` lists from the disk, and gives them to the replica.
-    pub(crate) fn read_back(
-        &mut self,
-        env: &mut Env,
-        purpose: FetchPurpose,
-        plan: &ReadPlan,
-    ) -> Stopped {
-        match plan.read(&self.disk) {
-            Ok(entries) => {
-                self.enqueue(env, Input::Fetched { purpose, entries });
-                Stopped::No
-            }
-            Err(LogError::Compacted { .. }) => {
-                env.count("entries compacted before they were read back");
-                self.enqueue(env, Input::Fetched { purpose, entries: Vec::new() });
-                Stopped::No
-            }
-            Err(error) => {
-                env.log_node(self.pid.node, || format!("stops: {error}"));
-                Stopped::Disk
-            }
-        }
     }
 
     /// Executes the applier's next task: applies a batch, serves a read, or takes or restores a
@@ -860,7 +809,7 @@ impl Process {
                 "an envelope carries its true addresses"
             );
             env.checks.on_sent(envelope)?;
-            env.checks.on_heartbeat(envelope, env.now_us, self.log.base().index)?;
+            env.checks.on_heartbeat(envelope, env.now_us, self.writer.log.base().index)?;
             if let Message::TimeoutNow { .. } = envelope.message {
                 env.checks.successors.check(&self.applied_earlier, to)?;
             }
@@ -901,14 +850,6 @@ impl Process {
         };
         env.log(from, || format!("-> {to} {kind} {what}  {arrival}"));
         env.trace.draw(|diagram| diagram.message(now_us, (from, to), (kind, what), arrivals));
-    }
-
-    pub(crate) fn wake_log(&mut self, env: &mut Env) {
-        if !self.log_is_busy && !self.writes.is_empty() {
-            self.log_is_busy = true;
-            let delay = env.delays.between(1, 50);
-            env.after(delay, Event::Work(self.pid, Work::LogWrite));
-        }
     }
 
     fn hand_to_applier(&mut self, env: &mut Env, work: ToApply) {

@@ -1,5 +1,4 @@
-//! Checks that the dependencies between the crates of both workspaces follow the layers in
-//! ARCHITECTURE.md.
+//! Checks that the dependencies between the crates follow the layers in ARCHITECTURE.md.
 
 use std::path::Path;
 
@@ -60,10 +59,7 @@ const ALLOWED: &[(&str, &[&str])] = &[
 
 /// Returns one message for each dependency that [`ALLOWED`] does not list.
 pub(crate) fn check(root: &Path) -> Result<Vec<String>> {
-    let mut packages = Vec::new();
-    for workspace in [root.to_owned(), root.join("testing")] {
-        packages.extend(MetadataCommand::new().current_dir(workspace).no_deps().exec()?.packages);
-    }
+    let packages = MetadataCommand::new().current_dir(root).no_deps().exec()?.packages;
     let examples = root.join("examples");
     let mut problems = Vec::new();
     for package in &packages {

@@ -118,15 +118,14 @@ fn copy_sources(
 /// Builds the program of `checker` in `workspace`, and returns its path.
 fn build(workspace: &Path, target: &Path, checker: Checker) -> anyhow::Result<PathBuf> {
     // Naming both packages gives their dependencies the same features in both builds.
-    let testing =
-        "--manifest-path=testing/Cargo.toml --package=quorate-verify --package=quorate-swarm";
+    let testing = "--package=quorate-verify --package=quorate-swarm";
     let selection = match checker {
         Checker::Simulator => format!("{testing} --bin=quorate-verify"),
         Checker::Swarm => format!("{testing} --bin=quorate-swarm"),
         Checker::Store => "--package=quorate-store --test=it".to_owned(),
     };
     let output = Command::new(std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into()))
-        .args(["build", "--locked", "--profile=test", "--message-format=json-render-diagnostics"])
+        .args(["build", "--locked", "--profile=sim", "--message-format=json-render-diagnostics"])
         .args(selection.split(' '))
         .arg("--target-dir")
         .arg(target)

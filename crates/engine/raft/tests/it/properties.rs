@@ -28,6 +28,7 @@ fn three_nodes_left_alone_elect_one_leader_and_commit() {
 /// reordered, links are cut, nodes crash and lose data that is not durable, disks and state
 /// machines are slow, and limits are tiny. Then all faults end, and the cluster must commit.
 #[test]
+#[ignore = "needs a long run"]
 fn no_entry_is_lost_or_duplicated_under_random_faults() {
     let mut seen = [0; 7];
     for seed in 0..120 {

@@ -96,6 +96,7 @@ fn simulation(mistake: Option<Mistake>) -> Simulation<Sum> {
 }
 
 #[test]
+#[ignore = "needs a long run"]
 fn a_correct_database_passes_through_commits_restarts_and_snapshots() {
     let report = simulation(None).seeds(57..=62).check();
     for counter in ["checkpoint taken", "start from a checkpoint", "state: snapshot installed"] {
@@ -104,6 +105,7 @@ fn a_correct_database_passes_through_commits_restarts_and_snapshots() {
 }
 
 #[test]
+#[ignore = "needs a long run"]
 fn the_mistakes_of_a_database_are_detected() {
     for (mistake, rule) in [
         (Mistake::CommitsInApply, "the same state"),

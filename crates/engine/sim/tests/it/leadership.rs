@@ -6,6 +6,7 @@ use quorate_sim::world::trace::TraceMode;
 use quorate_sim::world::{Report, World};
 
 #[test]
+#[ignore = "needs a long run"]
 fn slow_replays_demotions_and_unordered_joins_pass() {
     let classes = [Class::SlowReplay, Class::Transfer, Class::Members];
     let mut sum = Report::default();

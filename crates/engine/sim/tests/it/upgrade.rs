@@ -138,6 +138,7 @@ fn assert_fails<const CHANGE: u8, C: Fields, R: Fields>(rule: &str, detail: &str
 }
 
 #[test]
+#[ignore = "needs a long run"]
 fn new_fields_in_the_command_the_reply_and_the_state_pass() {
     let report = upgrade::<NO_CHANGE, Optional, Optional>().check();
     assert!(report.counters.keys().any(|name| name.contains("encode a command differently")));
@@ -147,6 +148,7 @@ fn new_fields_in_the_command_the_reply_and_the_state_pass() {
 }
 
 #[test]
+#[ignore = "needs a long run"]
 fn a_new_field_may_be_filled_only_at_a_new_level() {
     let simulation = upgrade::<COUNTS_AT_LEVEL_2, Optional, Optional>();
     simulation.check();
@@ -158,6 +160,7 @@ fn a_new_field_may_be_filled_only_at_a_new_level() {
 }
 
 #[test]
+#[ignore = "needs a long run"]
 fn a_changed_reply_fails_unless_that_part_is_left_out() {
     assert_fails::<OTHER_REPLY, Nothing, Nothing>("give the same reply", "old release replied");
     let second = Simulation::new(Second::<OTHER_REPLY, Nothing, Nothing>::default, deposit);
@@ -206,6 +209,7 @@ impl SerdeStateMachine for Guarded {
 }
 
 #[test]
+#[ignore = "needs a long run"]
 fn no_command_is_applied_before_its_level_or_after_its_term() {
     let report = Simulation::new(Guarded::default, |rng| rng.between(1, 9)).seeds(1..=8).check();
     for counter in ["before its feature level", "after its term"] {

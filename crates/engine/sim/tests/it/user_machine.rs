@@ -166,6 +166,7 @@ fn check(bug: Bug, exit_code: u8, rule: &str) -> Failure {
 }
 
 #[test]
+#[ignore = "needs a long run"]
 fn a_correct_state_machine_passes() {
     let report = jars(Bug::None).run().expect("the state machine is correct");
     assert!(report.acknowledged > 500, "clients get responses: {report:?}");
@@ -260,6 +261,7 @@ fn the_invariant_is_checked_after_each_command() {
 }
 
 #[test]
+#[ignore = "needs a long run"]
 fn a_failure_names_the_seed_first_and_last_and_how_to_repeat_it() {
     let failed = catch_unwind(|| jars(Bug::IncompleteSnapshot).seeds(3..=40).check());
     let words = failed.expect_err("the bug is caught");

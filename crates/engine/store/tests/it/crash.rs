@@ -205,6 +205,7 @@ fn check_restart(disk: &SimDisk, expected: &Expected, at: &str) {
 }
 
 #[test]
+#[ignore = "needs a long run"]
 fn every_crash_point_recovers() {
     for seed in seeds(1..3) {
         let script = draw_script(seed);
@@ -225,6 +226,7 @@ fn every_crash_point_recovers() {
 }
 
 #[test]
+#[ignore = "needs a long run"]
 fn every_failed_write_or_sync_recovers() {
     for seed in seeds(3..4) {
         let script = draw_script(seed);

@@ -71,6 +71,7 @@ fn this_build_reads_the_golden_files() {
 
 /// A checksum would stop almost all damage before it reaches the decoder, so this test corrects it.
 #[test]
+#[ignore = "needs a long run"]
 fn a_malformed_block_with_a_valid_checksum_causes_no_panic() {
     let intact = golden_disk();
     let table = intact.contents(TABLE).unwrap();

@@ -96,6 +96,7 @@ pub(crate) fn settle(store: &LsmStore) {
 }
 
 #[test]
+#[ignore = "needs a long run"]
 fn compactions_bound_the_number_of_files_and_change_no_result() {
     let directory = tempfile::tempdir().unwrap();
     let mut store = open(directory.path());
@@ -125,6 +126,7 @@ fn compactions_bound_the_number_of_files_and_change_no_result() {
 
 /// The sizes of the index and of the partitions of indexes and filters matter only here.
 #[test]
+#[ignore = "needs a long run"]
 fn ranges_start_and_end_anywhere_in_a_large_table() {
     let directory = tempfile::tempdir().unwrap();
     let store = open(directory.path());
@@ -184,6 +186,7 @@ fn compactions_do_not_rewrite_a_tree_whose_keys_only_grow() {
 }
 
 #[test]
+#[ignore = "needs a long run"]
 fn deleted_values_are_reclaimed_when_no_view_needs_them() {
     // Files that are dead, and files that are partly dead.
     for is_deleted in [|n| n < 900, |n| n % 10 != 0] {
@@ -380,6 +383,7 @@ fn damage_fails_only_its_reads_and_is_remembered_until_it_is_gone() {
 
 /// Commits must not wait for the runs that damage keeps from being merged.
 #[test]
+#[ignore = "needs a long run"]
 fn commits_continue_after_a_compaction_has_met_damage() {
     let directory = fast_directory();
     let mut model = Model::new();

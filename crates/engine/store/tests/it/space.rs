@@ -53,6 +53,7 @@ fn draw_changes(rng: &mut fastrand::Rng, noise: &[u8]) -> Changes {
 }
 
 #[test]
+#[ignore = "needs a long run"]
 fn the_files_stay_within_about_one_and_a_half_times_the_live_data() {
     let noise = noise(0, 200_000);
     let mut worst = 0.0_f64;

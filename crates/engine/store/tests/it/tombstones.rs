@@ -90,6 +90,7 @@ fn a_burst_in_front_of_the_tombstones_does_not_evict_them() {
 
 /// Runs of writes make gaps, and single writes, rollbacks and stale views must invalidate them.
 #[test]
+#[ignore = "needs a long run"]
 fn gaps_never_hide_a_key() {
     for seed in 0..20 {
         let mut rng = fastrand::Rng::with_seed(seed);

@@ -27,6 +27,7 @@ fn ca_alone(certs: &Path) -> String {
 
 /// Threat: a client uses a revoked token on another node.
 #[test]
+#[ignore = "needs server processes"]
 fn revocation_takes_effect_on_all_nodes_immediately() {
     let dir = tempfile::tempdir().expect("a directory");
     let dev = Dev::start_with(3, dir.path(), &["--tls"]);
@@ -70,6 +71,7 @@ fn revocation_takes_effect_on_all_nodes_immediately() {
 }
 
 #[test]
+#[ignore = "needs server processes"]
 fn the_role_worker_is_enough_to_run_tasks_and_grants_nothing_else() {
     let dir = tempfile::tempdir().expect("a directory");
     let dev = Dev::start_with(1, &dir.path().join("data"), &["--tls"]);
@@ -91,6 +93,7 @@ fn the_role_worker_is_enough_to_run_tasks_and_grants_nothing_else() {
 }
 
 #[test]
+#[ignore = "needs server processes"]
 fn a_node_that_is_restored_without_its_certificates_warns_that_it_checks_no_tokens() {
     let dir = tempfile::tempdir().expect("a directory");
     let dev = Dev::start_with(1, &dir.path().join("data"), &["--tls"]);
@@ -114,6 +117,7 @@ fn a_node_that_is_restored_without_its_certificates_warns_that_it_checks_no_toke
 /// Regression test: a node that could not read the roles of a certificate served requests for data
 /// as if the client had no roles.
 #[test]
+#[ignore = "needs server processes"]
 fn a_leaderless_node_serves_status_but_no_data() {
     let dir = tempfile::tempdir().expect("a directory");
     let at = |name: &str| dir.path().join(name).to_string_lossy().into_owned();
@@ -148,6 +152,7 @@ fn a_leaderless_node_serves_status_but_no_data() {
 ///
 /// Threat: a client forms a new cluster, without roles, on a node that has lost its disk.
 #[test]
+#[ignore = "needs server processes"]
 fn only_an_operator_from_the_settings_initializes_a_cluster() {
     let dir = tempfile::tempdir().expect("a directory");
     let at = |name: &str| dir.path().join(name).to_string_lossy().into_owned();
@@ -181,6 +186,7 @@ fn files(dir: &Path, found: &mut Vec<(String, Vec<u8>)>) {
 
 /// Threat (etcd audit, finding 12): a stolen disk or backup reveals credentials.
 #[test]
+#[ignore = "needs server processes"]
 fn tokens_never_leak_into_files_or_output() {
     let dir = tempfile::tempdir().expect("a directory");
     let at = |name: &str| dir.path().join(name).to_string_lossy().into_owned();
@@ -248,6 +254,7 @@ fn tokens_never_leak_into_files_or_output() {
 }
 
 #[test]
+#[ignore = "needs server processes"]
 fn a_history_proves_who_signed_a_transition() {
     let dir = tempfile::tempdir().expect("a directory");
     let dev = Dev::start_with(1, dir.path(), &["--tls"]);

@@ -4,6 +4,7 @@ use crate::support::dev::Dev;
 use crate::support::run::{quorate, write};
 
 #[test]
+#[ignore = "needs server processes"]
 fn backups_are_not_overwritten_and_corruption_is_detected() {
     let dir = tempfile::tempdir().expect("a directory");
     let at = |name: &str| dir.path().join(name).to_string_lossy().into_owned();

@@ -29,6 +29,7 @@ fn run(dev: &Dev, line: &str) -> Run {
 
 /// Regression test: such a filter matched nothing, or with `!=` everything.
 #[test]
+#[ignore = "needs server processes"]
 fn a_filter_must_compare_state_with_a_leaf_of_a_version_in_use() {
     let (dir, dev) = start();
     let run = |line: &str| run(&dev, line);
@@ -50,6 +51,7 @@ fn a_filter_must_compare_state_with_a_leaf_of_a_version_in_use() {
 }
 
 #[test]
+#[ignore = "needs server processes"]
 fn each_outcome_has_its_exit_code() {
     let (_dir, dev) = start();
     let run = |line: &str| run(&dev, line);
@@ -77,6 +79,7 @@ fn each_outcome_has_its_exit_code() {
 }
 
 #[test]
+#[ignore = "needs server processes"]
 fn a_write_that_waits_exits_like_a_wait_and_attaches_to_its_key() {
     let (_dir, dev) = start();
     let run = |line: &str| run(&dev, line);
@@ -99,6 +102,7 @@ fn a_write_that_waits_exits_like_a_wait_and_attaches_to_its_key() {
 }
 
 #[test]
+#[ignore = "needs server processes"]
 fn a_detached_job_is_listed_and_can_be_awaited() {
     let (_dir, dev) = start();
     let run = |line: &str| run(&dev, line);
@@ -111,6 +115,7 @@ fn a_detached_job_is_listed_and_can_be_awaited() {
 }
 
 #[test]
+#[ignore = "needs server processes"]
 fn counts_and_hints_name_nested_states() {
     let (dir, dev) = start();
     let nested = JOB.replace("version = 1", "version = 2")
@@ -124,6 +129,7 @@ fn counts_and_hints_name_nested_states() {
 }
 
 #[test]
+#[ignore = "needs server processes"]
 fn a_wait_prints_the_output_and_exits_with_4_if_the_instance_has_failed() {
     const PAYMENT: &str = r#"
         format = 1

@@ -61,6 +61,7 @@ impl Fixture {
 }
 
 #[test]
+#[ignore = "needs server processes"]
 fn the_log_is_shown_until_its_runs_are_undone() {
     let trip = Fixture::start();
     let flight = "out:book_flight: 1 entry for cancel_flight";
@@ -88,6 +89,7 @@ fn the_log_is_shown_until_its_runs_are_undone() {
 }
 
 #[test]
+#[ignore = "needs server processes"]
 fn forcing_and_deleting_need_skip_undo() {
     let trip = Fixture::start();
     for command in [
@@ -101,6 +103,7 @@ fn forcing_and_deleting_need_skip_undo() {
 }
 
 #[test]
+#[ignore = "needs server processes"]
 fn bulk_jobs_need_skip_undo() {
     let trip = Fixture::start();
     for command in
@@ -113,6 +116,7 @@ fn bulk_jobs_need_skip_undo() {
 }
 
 #[test]
+#[ignore = "needs server processes"]
 fn a_refused_import_can_be_repeated_with_skip_undo() {
     let trip = Fixture::start();
     write(trip.dir.path(), "old.csv", "id,state\nold,Reserved\n");

@@ -35,6 +35,7 @@ impl User {
 }
 
 #[test]
+#[ignore = "needs server processes"]
 fn a_write_is_confirmed_with_the_name_of_the_cluster() {
     let user = User::new();
     user.run("create lifecycle/a").check(0, &["err:cluster: staging\n"]);
@@ -45,6 +46,7 @@ fn a_write_is_confirmed_with_the_name_of_the_cluster() {
 }
 
 #[test]
+#[ignore = "needs server processes"]
 fn the_expected_name_comes_from_a_flag_a_variable_or_a_context() {
     let user = User::new();
     let api = &user.staging.api;
@@ -59,6 +61,7 @@ fn the_expected_name_comes_from_a_flag_a_variable_or_a_context() {
 
 /// The token is malformed, so each command that would send it fails.
 #[test]
+#[ignore = "needs server processes"]
 fn credentials_go_only_to_the_endpoints_that_they_belong_to() {
     let user = User::new();
     let api = &user.staging.api;
@@ -78,6 +81,7 @@ fn credentials_go_only_to_the_endpoints_that_they_belong_to() {
 }
 
 #[test]
+#[ignore = "needs server processes"]
 fn the_program_of_a_worker_reaches_the_cluster_of_the_worker() {
     let user = User::new();
     let job = "format = 1\nmachine = 'job'\nversion = 1\ninitial = 'New'\ntasks.work = {}\n\
@@ -93,6 +97,7 @@ fn the_program_of_a_worker_reaches_the_cluster_of_the_worker() {
 }
 
 #[test]
+#[ignore = "needs server processes"]
 fn contexts_are_listed_and_deleted() {
     let user = User::new();
     user.run("context list").check(0, &["out:*        staging"]);

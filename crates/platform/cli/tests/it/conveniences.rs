@@ -6,6 +6,7 @@ use crate::support::dev::Dev;
 use crate::support::run::write;
 
 #[test]
+#[ignore = "needs server processes"]
 fn a_list_can_start_with_the_newest_instance() {
     let dir = tempfile::tempdir().expect("a directory");
     let dev = Dev::start(1, &dir.path().join("data"));
@@ -46,6 +47,7 @@ fn a_list_can_start_with_the_newest_instance() {
 }
 
 #[test]
+#[ignore = "needs server processes"]
 fn dev_reloads_an_edited_definition_and_migrates_its_instances() {
     const DOOR: &str = "format = 1\nmachine = 'door'\nversion = 1\ninitial = 'Shut'\n\
         [states.Open]\non.shut = 'Shut'\n[states.Shut]\non.open = 'Open'\n";

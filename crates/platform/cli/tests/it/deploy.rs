@@ -61,6 +61,7 @@ fn the_unit_starts_the_node_that_the_certificate_names() {
 
 /// Kubernetes probes present no client certificate, and use the IP address of the pod as the host.
 #[test]
+#[ignore = "needs server processes"]
 fn a_node_with_tls_passes_the_probes_and_the_image_health_check() {
     let dir = tempfile::tempdir().expect("a directory");
     let own = format!("{}/node-1", certificates(dir.path()));

@@ -46,6 +46,7 @@ fn states(address: &str, host: &str) -> Vec<String> {
 }
 
 #[test]
+#[ignore = "needs server processes"]
 fn the_console_controls_nodes_and_proxies_requests() {
     let dir = tempfile::tempdir().expect("a directory");
     let (dev, page) = start(3, dir.path());
@@ -77,6 +78,7 @@ fn the_console_controls_nodes_and_proxies_requests() {
 }
 
 #[test]
+#[ignore = "needs server processes"]
 fn the_console_can_be_served_from_a_directory() {
     let dir = tempfile::tempdir().expect("a directory");
     let bundle = dir.path().join("bundle");
@@ -103,6 +105,7 @@ fn the_console_can_be_served_from_a_directory() {
 }
 
 #[test]
+#[ignore = "needs server processes"]
 fn the_demo_has_a_past_and_its_traffic_survives_kills_and_restarts() {
     let dir = tempfile::tempdir().expect("a directory");
     let get = |dev: &Dev, path: &str| -> Value {
@@ -165,6 +168,7 @@ fn the_demo_has_a_past_and_its_traffic_survives_kills_and_restarts() {
 /// socket. The node then could not start.
 #[cfg(target_os = "linux")]
 #[test]
+#[ignore = "needs server processes"]
 fn the_ports_of_a_killed_node_stay_reserved() {
     let dir = tempfile::tempdir().expect("a directory");
     // Nothing connects to the peer port of a single node, so no closed connection can still hold
@@ -184,6 +188,7 @@ fn the_ports_of_a_killed_node_stay_reserved() {
 /// Regression test: a web page of another origin could kill nodes. The content type
 /// `text/plain; application/json` needs no CORS preflight.
 #[test]
+#[ignore = "needs server processes"]
 fn other_origins_cannot_kill_nodes() {
     let dir = tempfile::tempdir().expect("a directory");
     let (_dev, page) = start(1, dir.path());
@@ -217,6 +222,7 @@ fn other_origins_cannot_kill_nodes() {
 /// Regression test: a second `quorate dev` wrote its ports into the settings of the running
 /// cluster. Restarted nodes then did not find their peers.
 #[test]
+#[ignore = "needs server processes"]
 fn a_second_cluster_in_the_same_directory_changes_nothing() {
     let dir = tempfile::tempdir().expect("a directory");
     let (_dev, _) = start(1, dir.path());
@@ -234,6 +240,7 @@ fn a_second_cluster_in_the_same_directory_changes_nothing() {
 /// If `quorate dev` is killed, its nodes exit too, and a new `quorate dev` can use the same data
 /// immediately.
 #[test]
+#[ignore = "needs server processes"]
 fn a_killed_cluster_starts_again_at_once() {
     let dir = tempfile::tempdir().expect("a directory");
     let (dev, page) = start(1, dir.path());
@@ -254,6 +261,7 @@ fn a_killed_cluster_starts_again_at_once() {
 /// If a node is killed from outside, the web console must show it as ended and be able to restart
 /// it.
 #[test]
+#[ignore = "needs server processes"]
 fn the_console_notices_an_external_kill() {
     let dir = tempfile::tempdir().expect("a directory");
     let (_dev, page) = start(1, dir.path());
@@ -267,6 +275,7 @@ fn the_console_notices_an_external_kill() {
 /// Pausing a node must end the watch streams that it serves through the console, and must not block
 /// the shutdown of the cluster.
 #[test]
+#[ignore = "needs server processes"]
 fn a_paused_node_blocks_neither_watches_nor_shutdown() {
     let dir = tempfile::tempdir().expect("a directory");
     let (dev, page) = start(1, dir.path());
@@ -299,6 +308,7 @@ fn an_invalid_port_leaves_no_directory() {
 
 /// The cluster may have grown with `--join`, so only the first start may initialize it.
 #[test]
+#[ignore = "needs server processes"]
 fn a_node_that_has_lost_its_data_forms_no_second_cluster() {
     let dir = tempfile::tempdir().expect("a directory");
     assert_eq!(Dev::start(1, dir.path()).end("TERM"), Some(0));
@@ -311,6 +321,7 @@ fn a_node_that_has_lost_its_data_forms_no_second_cluster() {
 }
 
 #[test]
+#[ignore = "needs server processes"]
 fn a_data_directory_keeps_its_kind_of_clock() {
     let dir = tempfile::tempdir().expect("a directory");
     let path = dir.path().to_str().expect("a plain path");

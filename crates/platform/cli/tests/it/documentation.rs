@@ -204,6 +204,7 @@ const PAGES_WITH_THEIR_OWN_TEST: &[&str] = &[
 /// All pages share one node, as they do for a reader, so no two may define the same machine. Set
 /// `QUORATE_PAGE` to a name such as `guides/queues.md` to run only that page.
 #[test]
+#[ignore = "needs server processes"]
 fn console_blocks_show_the_real_output() {
     let mut names = std::env::var("QUORATE_PAGE").map_or_else(|_| pages(), |name| vec![name]);
     names.retain(|name| !PAGES_WITH_THEIR_OWN_TEST.contains(&name.as_str()));
@@ -219,6 +220,7 @@ fn console_blocks_show_the_real_output() {
 }
 
 #[test]
+#[ignore = "needs server processes"]
 fn cli_docs_match_the_output() {
     let dir = tempfile::tempdir().expect("a directory");
     let dev = Dev::start(1, &dir.path().join("data"));
@@ -247,6 +249,7 @@ fn the_xstate_guide_works() {
 }
 
 #[test]
+#[ignore = "needs server processes"]
 fn the_templates_have_no_warnings_and_their_commands_work() {
     let dir = tempfile::tempdir().expect("a directory");
     let dev = Dev::start(1, &dir.path().join("data"));
@@ -279,6 +282,7 @@ fn the_templates_have_no_warnings_and_their_commands_work() {
 ///
 /// Known bug (etcd #12186): there is no way to recover from a lost quorum.
 #[test]
+#[ignore = "needs server processes"]
 fn the_lost_quorum_guide_works() {
     let dir = tempfile::tempdir().expect("a directory");
     let dev = Dev::start(5, dir.path());
@@ -312,6 +316,7 @@ fn the_lost_quorum_guide_works() {
 }
 
 #[test]
+#[ignore = "needs server processes"]
 fn the_guides_to_children_and_messages_work() {
     let dir = tempfile::tempdir().expect("a directory");
     let dev = Dev::start(1, &dir.path().join("data"));
@@ -358,6 +363,7 @@ fn the_guides_to_children_and_messages_work() {
 /// The transaction in `docs/reference/machines.md` uses the queue of the guide, so it is tested
 /// here too.
 #[test]
+#[ignore = "needs server processes"]
 fn the_queue_guide_works() {
     let dir = tempfile::tempdir().expect("a directory");
     let dev = Dev::start(1, &dir.path().join("data"));

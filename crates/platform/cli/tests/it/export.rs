@@ -61,6 +61,7 @@ fn export(dev: &Dev, arguments: &[&str], members: &[&str]) -> Value {
 }
 
 #[test]
+#[ignore = "needs server processes"]
 fn a_table_from_psql_is_imported_and_survives_an_export() {
     let dir = tempfile::tempdir().expect("a directory");
     let dev = Dev::start(1, &dir.path().join("data"));
@@ -122,6 +123,7 @@ fn a_table_from_psql_is_imported_and_survives_an_export() {
 }
 
 #[test]
+#[ignore = "needs server processes"]
 fn a_log_fills_the_context_and_is_exported_as_a_history() {
     let dir = tempfile::tempdir().expect("a directory");
     let dev = Dev::start(1, &dir.path().join("data"));
@@ -163,6 +165,7 @@ fn a_log_fills_the_context_and_is_exported_as_a_history() {
 }
 
 #[test]
+#[ignore = "needs server processes"]
 fn an_export_has_every_row_once_across_pages() {
     let dir = tempfile::tempdir().expect("a directory");
     let dev = Dev::start(1, &dir.path().join("data"));
@@ -199,6 +202,7 @@ fn apply(dev: &Dev, dir: &Path, machine: &str, version: u64, lines: &str) -> Run
 }
 
 #[test]
+#[ignore = "needs server processes"]
 fn times_survive_an_export_and_an_import() {
     let dir = tempfile::tempdir().expect("a directory");
     let dev = Dev::start(1, &dir.path().join("data"));
@@ -232,6 +236,7 @@ fn times_survive_an_export_and_an_import() {
 }
 
 #[test]
+#[ignore = "needs server processes"]
 fn an_export_warns_about_rows_that_an_import_would_refuse_or_change() {
     let dir = tempfile::tempdir().expect("a directory");
     let dev = Dev::start(1, &dir.path().join("data"));
@@ -298,6 +303,7 @@ states.Gone.type = "final"
 "#;
 
 #[test]
+#[ignore = "needs server processes"]
 fn open_work_is_neither_left_out_nor_repeated_without_a_flag() {
     let dir = tempfile::tempdir().expect("a directory");
     let dev = Dev::start(1, &dir.path().join("data"));

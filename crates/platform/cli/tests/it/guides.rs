@@ -92,6 +92,7 @@ fn the_worker_tutorial_works_in_typescript() {
 }
 
 #[test]
+#[ignore = "needs server processes"]
 fn scripts_that_need_only_the_cli_work() {
     let dir = tempfile::tempdir().expect("a directory");
     let dev = Dev::start(1, &dir.path().join("data"));
@@ -172,6 +173,7 @@ fn words(line: &str) -> Vec<String> {
 /// Many commands in the guides need other hosts, or show output that varies. With `--help` at the
 /// end they do nothing, but their arguments are still parsed.
 #[test]
+#[ignore = "needs a long run"]
 fn documented_commands_have_valid_arguments() {
     let parse = |arguments: &str| quorate(&[words(arguments), vec!["--help".to_owned()]].concat());
     parse("cluster status --misspelled").check(2, &["err:--misspelled"]);

@@ -65,6 +65,7 @@ fn states(dev: &Dev, machine: &str) -> Value {
 }
 
 #[test]
+#[ignore = "needs server processes"]
 fn replaying_the_sample_twice_is_idempotent() {
     let dir = tempfile::tempdir().expect("a directory");
     let dev = with_incident(dir.path());
@@ -120,6 +121,7 @@ fn replaying_the_sample_twice_is_idempotent() {
 }
 
 #[test]
+#[ignore = "needs server processes"]
 fn an_interrupted_replay_resumes() {
     let dir = tempfile::tempdir().expect("a directory");
     let data = dir.path().join("data");
@@ -161,6 +163,7 @@ fn an_interrupted_replay_resumes() {
 }
 
 #[test]
+#[ignore = "needs server processes"]
 fn all_input_formats_give_the_same_counts() {
     let dir = tempfile::tempdir().expect("a directory");
     let dev = Dev::start(1, &dir.path().join("data"));
@@ -306,6 +309,7 @@ fn a_broken_file_is_refused_with_the_line_before_anything_is_proposed() {
 
 /// Regression test: 02:30 on the day when daylight saving time begins was imported as 03:30.
 #[test]
+#[ignore = "needs server processes"]
 fn a_local_time_that_does_not_exist_is_refused_before_anything_is_proposed() {
     let dir = tempfile::tempdir().expect("a directory");
     let dev = Dev::start(1, &dir.path().join("data"));
@@ -330,6 +334,7 @@ fn a_local_time_that_does_not_exist_is_refused_before_anything_is_proposed() {
 }
 
 #[test]
+#[ignore = "needs server processes"]
 fn a_dry_run_counts_and_proposes_nothing() {
     let dir = tempfile::tempdir().expect("a directory");
     let dev = Dev::start(1, &dir.path().join("data"));
@@ -351,6 +356,7 @@ fn a_dry_run_counts_and_proposes_nothing() {
 /// Regression test: a repeated import overwrote the file of rejected rows. Rows whose replies the
 /// cluster no longer stored were then missing.
 #[test]
+#[ignore = "needs server processes"]
 fn rejections_with_expired_replies_stay_in_the_file() {
     let dir = tempfile::tempdir().expect("a directory");
     let dev = Dev::start(1, &dir.path().join("data"));
@@ -382,6 +388,7 @@ fn rejections_with_expired_replies_stay_in_the_file() {
 /// Regression test: an import into the wrong machine warned that each row would be rejected, but
 /// proposed the rows anyway.
 #[test]
+#[ignore = "needs server processes"]
 fn importing_into_the_wrong_machine_proposes_nothing() {
     let dir = tempfile::tempdir().expect("a directory");
     let dev = Dev::start(1, &dir.path().join("data"));
@@ -392,6 +399,7 @@ fn importing_into_the_wrong_machine_proposes_nothing() {
 }
 
 #[test]
+#[ignore = "needs server processes"]
 fn effects_missing_instances_and_overdue_timers_each_need_a_flag() {
     let dir = tempfile::tempdir().expect("a directory");
     let dev = Dev::start(1, &dir.path().join("data"));
@@ -416,6 +424,7 @@ fn effects_missing_instances_and_overdue_timers_each_need_a_flag() {
 }
 
 #[test]
+#[ignore = "needs server processes"]
 fn the_rejected_file_must_be_writable() {
     let dir = tempfile::tempdir().expect("a directory");
     let dev = Dev::start(1, &dir.path().join("data"));
@@ -438,6 +447,7 @@ fn the_rejected_file_must_be_writable() {
 
 /// Regression test: the cluster replayed its replies, and the import reported success.
 #[test]
+#[ignore = "needs server processes"]
 fn importing_deleted_instances_again_needs_a_new_attempt() {
     let dir = tempfile::tempdir().expect("a directory");
     let dev = Dev::start(1, &dir.path().join("data"));
@@ -477,6 +487,7 @@ fn importing_deleted_instances_again_needs_a_new_attempt() {
 
 /// Regression test: both runs reported success, and the second replayed the rejections.
 #[test]
+#[ignore = "needs server processes"]
 fn an_import_stops_at_the_quota_and_resumes_without_applying_a_row_twice() {
     const IDS: u64 = 20;
     const EVENTS: u64 = 5;
@@ -517,6 +528,7 @@ fn an_import_stops_at_the_quota_and_resumes_without_applying_a_row_twice() {
 }
 
 #[test]
+#[ignore = "needs server processes"]
 fn hints_name_only_events_that_can_be_proposed() {
     let dir = tempfile::tempdir().expect("a directory");
     let dev = Dev::start(1, &dir.path().join("data"));

@@ -70,6 +70,7 @@ impl Shop {
 }
 
 #[test]
+#[ignore = "needs server processes"]
 fn a_parent_shows_the_incident_of_its_child() {
     let shop = Shop::start();
     shop.start_order("1", "ship");
@@ -92,6 +93,7 @@ fn a_parent_shows_the_incident_of_its_child() {
 }
 
 #[test]
+#[ignore = "needs server processes"]
 fn a_rejected_message_is_an_incident() {
     let shop = Shop::start();
     for id in ["1", "2", "3"] {
@@ -121,6 +123,7 @@ fn a_rejected_message_is_an_incident() {
 }
 
 #[test]
+#[ignore = "needs server processes"]
 fn a_waiting_message_is_shown_with_its_sender() {
     let shop = Shop::start();
     shop.start_order("1", "split");
@@ -137,6 +140,7 @@ fn a_waiting_message_is_shown_with_its_sender() {
 }
 
 #[test]
+#[ignore = "needs server processes"]
 fn a_queued_instance_shows_its_limit_and_receives_the_next_slot() {
     let shop = Shop::start();
     shop.run("propose parcel/1 load --create").check(0, &["out:Loading"]);

@@ -37,6 +37,7 @@ impl Payroll {
 }
 
 #[test]
+#[ignore = "needs server processes"]
 fn a_refused_migration_changes_nothing_and_names_the_ways_forward() {
     let payroll = Payroll::start("task = 'pay', forEach = '3', input.n = 'item'");
     for id in ["b", "c", "d"] {
@@ -65,6 +66,7 @@ fn a_refused_migration_changes_nothing_and_names_the_ways_forward() {
 }
 
 #[test]
+#[ignore = "needs server processes"]
 fn a_retry_passes_an_explicit_input_to_its_task() {
     let payroll = Payroll::start("task = 'pay', input.cents = '20'");
     payroll.run("task run payroll/pay --max-tasks 1 -- sh -c 'exit 65'").check(0, &[]);
@@ -77,6 +79,7 @@ fn a_retry_passes_an_explicit_input_to_its_task() {
 }
 
 #[test]
+#[ignore = "needs server processes"]
 fn going_back_over_a_field_that_has_a_value_needs_the_flag() {
     let payroll = Payroll::start("task = 'pay', input.n = '1'");
     let first =

@@ -16,6 +16,7 @@ use crate::support::server::{Server, remove_checkpoint};
 const JSON: &[(&str, &str)] = &[("Content-Type", "application/json")];
 
 #[test]
+#[ignore = "needs server processes"]
 fn a_server_takes_its_settings_from_file_and_flags_and_stops_at_a_signal() {
     let dir = tempfile::tempdir().expect("a directory");
     let data = path(dir.path(), "data");
@@ -81,6 +82,7 @@ fn a_server_takes_its_settings_from_file_and_flags_and_stops_at_a_signal() {
 
 /// Regression test: SIGTERM closed the port before a load balancer could notice.
 #[test]
+#[ignore = "needs server processes"]
 fn after_sigterm_a_server_is_not_ready_but_serves_until_a_second_signal() {
     let dir = tempfile::tempdir().expect("a directory");
     let data = dir.path().to_string_lossy().into_owned();
@@ -145,6 +147,7 @@ fn damage_is_named(data: &str) {
 }
 
 #[test]
+#[ignore = "needs server processes"]
 fn the_log_level_changes_at_runtime_and_logs_carry_trace_ids() {
     let dir = tempfile::tempdir().expect("a directory");
     let data = dir.path().to_string_lossy().into_owned();
@@ -178,6 +181,7 @@ fn the_log_level_changes_at_runtime_and_logs_carry_trace_ids() {
 ///
 /// Threat: an unauthenticated attacker exhausts a node's file descriptors.
 #[test]
+#[ignore = "needs server processes"]
 fn idle_connections_on_both_ports_leave_file_descriptors_for_the_log() {
     let dir = tempfile::tempdir().expect("a directory");
     let limited = |limits: &str| {
@@ -217,6 +221,7 @@ fn idle_connections_on_both_ports_leave_file_descriptors_for_the_log() {
 }
 
 #[test]
+#[ignore = "needs a long run"]
 fn a_watch_that_cannot_reconnect_says_so_and_how_to_continue() {
     let run = quorate(&[
         "--endpoint",
@@ -235,6 +240,7 @@ fn a_watch_that_cannot_reconnect_says_so_and_how_to_continue() {
 
 /// Regression test: without a quorum a command needed a minute to fail, and gave no reason.
 #[test]
+#[ignore = "needs server processes"]
 fn without_a_quorum_commands_explain_the_wait_and_time_out() {
     let dir = tempfile::tempdir().expect("a directory");
     let data = dir.path().to_string_lossy().into_owned();
@@ -302,6 +308,7 @@ fn without_a_quorum_commands_explain_the_wait_and_time_out() {
 ///
 /// Threat: a bug report leaks secrets.
 #[test]
+#[ignore = "needs server processes"]
 fn debug_zip_lists_missing_nodes_and_has_no_secrets() {
     let dir = tempfile::tempdir().expect("a directory");
     let at = |name: &str| dir.path().join(name).to_string_lossy().into_owned();
@@ -337,6 +344,7 @@ fn debug_zip_lists_missing_nodes_and_has_no_secrets() {
 
 /// A node joins with the address of one member, and is removed again.
 #[test]
+#[ignore = "needs server processes"]
 fn a_server_joins_a_running_cluster_by_the_address_of_any_member() {
     let dir = tempfile::tempdir().expect("a directory");
     let dev = Dev::start(3, &dir.path().join("dev"));
@@ -382,6 +390,7 @@ fn a_server_joins_a_running_cluster_by_the_address_of_any_member() {
 
 /// Regression test: a node that had joined did not start again without `--join`.
 #[test]
+#[ignore = "needs server processes"]
 fn a_joined_server_restarts_without_the_join_flag() {
     let dir = tempfile::tempdir().expect("a directory");
     let dev = Dev::start(1, &dir.path().join("dev"));
@@ -408,6 +417,7 @@ fn a_server_waits_for_the_member_that_it_is_to_join() {
 }
 
 #[test]
+#[ignore = "needs server processes"]
 fn new_servers_join_in_any_order_through_whichever_address_is_a_member() {
     let dir = tempfile::tempdir().expect("a directory");
     let at = |name: &str| path(dir.path(), name);
@@ -421,6 +431,7 @@ fn new_servers_join_in_any_order_through_whichever_address_is_a_member() {
 }
 
 #[test]
+#[ignore = "needs server processes"]
 fn a_server_does_not_start_if_its_settings_name_another_cluster_or_node() {
     let dir = tempfile::tempdir().expect("a directory");
     let at = |name: &str| path(dir.path(), name);

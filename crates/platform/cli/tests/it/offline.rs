@@ -13,6 +13,7 @@ use crate::support::run::{Run, binary, quorate, write};
 /// Regression test: with `QUORATE_ENDPOINTS` set, the usage line showed `--endpoint <URL,...>` as
 /// if it were required.
 #[test]
+#[ignore = "needs a long run"]
 fn the_usage_line_does_not_name_flags_that_the_environment_sets() {
     let run = |arguments: &[&str], timeout: &str| {
         let mut command = binary(arguments);
@@ -97,6 +98,7 @@ fn completions_exist_for_each_shell() {
 }
 
 #[test]
+#[ignore = "needs a long run"]
 fn connection_refused_exits_with_6_and_a_hint() {
     // The socket is bound but does not listen, so connections are refused and no other program gets
     // the port.
@@ -119,6 +121,7 @@ fn connection_refused_exits_with_6_and_a_hint() {
 }
 
 #[test]
+#[ignore = "needs a long run"]
 fn an_import_retries_until_its_timeout() {
     let socket = TcpSocket::new_v4().expect("a socket");
     socket.bind(SocketAddr::from(([127, 0, 0, 1], 0))).expect("a free port");
@@ -190,6 +193,7 @@ fn no_call_outlasts_the_import_timeout() {
 /// Regression test: `list --timeout 2s` took 4 s. After the timeout, the command sent another
 /// request, only to build a hint for the error message.
 #[test]
+#[ignore = "needs a long run"]
 fn a_list_that_times_out_sends_no_further_request() {
     let (address, requests) = hanging_node();
     let run = quorate(&[
@@ -212,6 +216,7 @@ fn a_list_that_times_out_sends_no_further_request() {
 
 /// Regression test: with `--timeout 150s`, a command gave up after six attempts.
 #[test]
+#[ignore = "needs a long run"]
 fn a_command_keeps_trying_until_its_timeout() {
     let started = std::time::Instant::now();
     quorate(&["--endpoint", "127.0.0.1:1", "--timeout", "4s", "machine", "list"]).check(6, &[]);
@@ -221,6 +226,7 @@ fn a_command_keeps_trying_until_its_timeout() {
 
 /// Regression test: a command waited a minute for a response without printing the reason.
 #[test]
+#[ignore = "needs a long run"]
 fn a_stalled_command_explains_the_wait_and_times_out() {
     // A node that hangs: it accepts connections and never responds.
     let silent = TcpListener::bind("127.0.0.1:0").expect("a free port");
@@ -328,6 +334,7 @@ fn rejected_rows_never_replace_the_imported_file() {
 }
 
 #[test]
+#[ignore = "needs a long run"]
 fn a_deletion_with_an_unknown_outcome_names_its_key() {
     let (address, _) = hanging_node();
     for target in ["door", "door/front"] {

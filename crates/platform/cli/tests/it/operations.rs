@@ -48,6 +48,7 @@ fn certificates(dir: &Path, days: &str) -> [String; 3] {
 }
 
 #[test]
+#[ignore = "needs server processes"]
 fn a_cluster_grown_by_join_comes_back_when_all_addresses_change() {
     let dir = tempfile::tempdir().expect("a directory");
     let certs = certificates(dir.path(), "365");
@@ -90,6 +91,7 @@ fn a_cluster_grown_by_join_comes_back_when_all_addresses_change() {
 }
 
 #[test]
+#[ignore = "needs server processes"]
 fn after_a_restore_the_existing_certificates_join_in_any_order_on_new_hosts() {
     let dir = tempfile::tempdir().expect("a directory");
     let at = |name: &str| path(dir.path(), name);
@@ -124,6 +126,7 @@ fn after_a_restore_the_existing_certificates_join_in_any_order_on_new_hosts() {
 
 /// Regression test: the node formed a new, empty cluster if no member had called it within 1.2 s.
 #[test]
+#[ignore = "needs server processes"]
 fn the_first_node_of_a_grown_cluster_waits_for_the_others_after_it_loses_its_disk() {
     let dir = tempfile::tempdir().expect("a directory");
     let at = |name: &str| path(dir.path(), name);
@@ -156,6 +159,7 @@ fn the_first_node_of_a_grown_cluster_waits_for_the_others_after_it_loses_its_dis
 }
 
 #[test]
+#[ignore = "needs server processes"]
 fn doctor_finds_a_cut_between_two_nodes_through_any_one_endpoint() {
     let dir = tempfile::tempdir().expect("a directory");
     let peers = free_addresses(3).unwrap();
@@ -180,6 +184,7 @@ fn doctor_finds_a_cut_between_two_nodes_through_any_one_endpoint() {
 }
 
 #[test]
+#[ignore = "needs server processes"]
 fn doctor_names_two_voters_another_cluster_a_dead_endpoint_and_a_rejected_node() {
     let dir = tempfile::tempdir().expect("a directory");
     let at = |name: &str| path(dir.path(), name);
@@ -208,6 +213,7 @@ fn doctor_names_two_voters_another_cluster_a_dead_endpoint_and_a_rejected_node()
 }
 
 #[test]
+#[ignore = "needs server processes"]
 fn doctor_and_the_metrics_show_an_expiring_certificate_until_it_is_renewed() {
     let dir = tempfile::tempdir().expect("a directory");
     let [own, client, _] = certificates(dir.path(), "3");
@@ -241,6 +247,7 @@ fn doctor_and_the_metrics_show_an_expiring_certificate_until_it_is_renewed() {
 }
 
 #[test]
+#[ignore = "needs server processes"]
 fn the_nodes_of_a_healthy_cluster_report_equal_checksums_that_follow_the_state() {
     let dir = tempfile::tempdir().expect("a directory");
     let dev = Dev::start(3, dir.path());

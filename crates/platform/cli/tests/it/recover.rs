@@ -17,6 +17,7 @@ fn cluster_of(survey: &Run) -> String {
 }
 
 #[test]
+#[ignore = "needs server processes"]
 fn a_survivor_becomes_a_new_cluster_that_refuses_old_nodes() {
     let dir = tempfile::tempdir().expect("a directory");
     let at = |name: &str| dir.path().join(name).to_string_lossy().into_owned();

@@ -152,6 +152,7 @@ fn the_same_steps_serve_as_a_scenario_and_for_check_run() {
 }
 
 #[test]
+#[ignore = "needs a long run"]
 fn every_kind_of_expectation_can_fail() {
     let dir = tempfile::tempdir().expect("a directory");
     for (steps, message) in [

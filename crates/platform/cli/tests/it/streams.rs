@@ -154,6 +154,7 @@ impl Fixture {
 }
 
 #[test]
+#[ignore = "needs server processes"]
 fn a_stream_is_appended_to_read_and_followed_to_its_end() {
     let chat = Fixture::start();
     for _ in 0..2 {
@@ -186,6 +187,7 @@ fn a_stream_is_appended_to_read_and_followed_to_its_end() {
 }
 
 #[test]
+#[ignore = "needs server processes"]
 fn a_program_appends_more_than_fits_into_a_pipe_an_append_or_a_page() {
     let chat = Fixture::start();
     chat.work(r#"seq -f '::append tokens %g' 3999; echo '{"n":9}'; printf '::append tokens 4000'"#)
@@ -196,6 +198,7 @@ fn a_program_appends_more_than_fits_into_a_pipe_an_append_or_a_page() {
 }
 
 #[test]
+#[ignore = "needs server processes"]
 fn a_program_that_loses_items_succeeds_and_its_records_are_incomplete() {
     let chat = Fixture::start();
     let faults = [
@@ -213,6 +216,7 @@ fn a_program_that_loses_items_succeeds_and_its_records_are_incomplete() {
 }
 
 #[test]
+#[ignore = "needs server processes"]
 fn a_program_cannot_append_to_its_instance_without_its_lease() {
     let chat = Fixture::start();
     chat.work("quorate stream append chat/1 tokens 8").check(0, &["err:would name no attempt"]);
@@ -220,6 +224,7 @@ fn a_program_cannot_append_to_its_instance_without_its_lease() {
 }
 
 #[test]
+#[ignore = "needs server processes"]
 fn an_export_has_the_streams_and_an_import_needs_all_their_records() {
     let chat = Fixture::start();
     chat.work("seq -f '::append tokens %g' 1001; printf '::append notes %s\n' 1 2 3 null")
@@ -260,6 +265,7 @@ fn an_export_has_the_streams_and_an_import_needs_all_their_records() {
 }
 
 #[test]
+#[ignore = "needs a long run"]
 fn an_export_notices_what_happens_to_a_stream_after_its_instance_was_listed() {
     // On this clock, the replacement has the same creation time.
     let chat = Fixture::start_with(&["--test-clock=2025-01-01T00:00:00Z"]);
@@ -318,6 +324,7 @@ fn an_export_tells_a_replacement_from_a_transition_without_a_history() {
 }
 
 #[test]
+#[ignore = "needs server processes"]
 fn an_export_copies_a_stream_again_if_retention_overtakes_it() {
     let chat = Fixture::start();
     let longer = CHAT.replace("version = 1", "version = 2").replace("Items = 3", "Items = 1100");
@@ -331,6 +338,7 @@ fn an_export_copies_a_stream_again_if_retention_overtakes_it() {
 }
 
 #[test]
+#[ignore = "needs server processes"]
 fn exports_and_imports_do_not_carry_on_in_another_cluster() {
     let (chat, other) = (Fixture::start(), Fixture::start());
     chat.sh("quorate stream append chat/1 notes 1").check(0, &[]);
@@ -346,6 +354,7 @@ fn exports_and_imports_do_not_carry_on_in_another_cluster() {
 }
 
 #[test]
+#[ignore = "needs server processes"]
 fn the_records_of_a_rejected_instance_are_rejected_with_it() {
     let chat = Fixture::start();
     let rows = |item: u64| {

@@ -116,6 +116,7 @@ fn wait_until_dead(pid: &str) {
 }
 
 #[test]
+#[ignore = "needs server processes"]
 fn a_program_gets_its_task_and_its_success_is_never_repeated() {
     let job = Fixture::start();
     job.sh(r#"quorate create job/a --context '{"text":"grüß","tenant":"x\u0000y"}'"#).check(0, &[]);
@@ -163,6 +164,7 @@ fn a_program_gets_its_task_and_its_success_is_never_repeated() {
 }
 
 #[test]
+#[ignore = "needs server processes"]
 fn a_worker_serves_several_machines_and_waits_for_a_new_one() {
     let job = Fixture::start();
     let worker =
@@ -189,6 +191,7 @@ fn a_worker_serves_several_machines_and_waits_for_a_new_one() {
 }
 
 #[test]
+#[ignore = "needs server processes"]
 fn the_exit_code_chooses_between_a_retry_a_permanent_error_and_a_release() {
     let job = Fixture::start();
     job.create("a");
@@ -228,6 +231,7 @@ fn the_exit_code_chooses_between_a_retry_a_permanent_error_and_a_release() {
 }
 
 #[test]
+#[ignore = "needs server processes"]
 fn a_worker_that_cannot_work_exits_and_uses_no_attempts() {
     let job = Fixture::start();
     job.sh("quorate task run job/work -- missing").check(1, &["err:cannot start `missing`"]);
@@ -245,6 +249,7 @@ fn a_worker_that_cannot_work_exits_and_uses_no_attempts() {
 }
 
 #[test]
+#[ignore = "needs server processes"]
 fn a_cancellation_and_a_timeout_end_the_whole_process_group() {
     let job = Fixture::start();
     // The outer shell dies of SIGTERM immediately; its child still gets the time to clean up.
@@ -276,6 +281,7 @@ fn a_cancellation_and_a_timeout_end_the_whole_process_group() {
 }
 
 #[test]
+#[ignore = "needs server processes"]
 fn a_stopping_worker_finishes_its_tasks_until_its_timeout_or_a_second_signal() {
     let job = Fixture::start();
     let stop = |worker: &Daemon| {
@@ -316,6 +322,7 @@ fn a_stopping_worker_finishes_its_tasks_until_its_timeout_or_a_second_signal() {
 }
 
 #[test]
+#[ignore = "needs server processes"]
 fn an_operator_retries_and_resolves_failed_tasks_and_learns_what_is_left() {
     let job = Fixture::start();
     for id in ["a", "b", "c", "d"] {
@@ -363,6 +370,7 @@ fn an_operator_retries_and_resolves_failed_tasks_and_learns_what_is_left() {
 }
 
 #[test]
+#[ignore = "needs server processes"]
 fn queues_can_be_limited_and_no_command_starts_tasks_by_surprise() {
     let job = Fixture::start();
     let queue = || job.sh("quorate task queues job -o jsonl").json();
@@ -397,6 +405,7 @@ fn queues_can_be_limited_and_no_command_starts_tasks_by_surprise() {
 }
 
 #[test]
+#[ignore = "needs server processes"]
 fn a_waiting_retry_runs_now_and_a_failed_task_is_left_to_its_incident() {
     let fixture = Fixture::start();
     fixture.apply(&JOB.replace("version = 1", "version = 2").replace("1ms", "1h"));

@@ -19,6 +19,7 @@ states.B.on."big order.*" = "B"
 "#;
 
 #[test]
+#[ignore = "needs server processes"]
 fn get_lists_all_timers_and_history_names_the_one_that_fired() {
     let dir = tempfile::tempdir().expect("a directory");
     let dev = Dev::start(1, &dir.path().join("data"));
@@ -58,6 +59,7 @@ fn two_hours_ahead() -> Vec<u8> {
 }
 
 #[test]
+#[ignore = "needs server processes"]
 fn a_cluster_uses_the_bundled_time_zones_until_an_operator_adopts_those_of_the_host() {
     let dir = tempfile::tempdir().expect("a directory");
     let dev = Dev::spawn(

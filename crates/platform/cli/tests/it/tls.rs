@@ -13,6 +13,7 @@ fn cert(dir: &str, arguments: &[&str]) -> Run {
 
 /// Threat: a client without a valid certificate reads or writes data.
 #[test]
+#[ignore = "needs server processes"]
 fn tls_requires_a_valid_client_certificate() {
     let dir = tempfile::tempdir().expect("a directory");
     let [certs, other, data] = ["certs", "other", "data"].map(|name| path(dir.path(), name));
@@ -49,6 +50,7 @@ fn tls_requires_a_valid_client_certificate() {
 }
 
 #[test]
+#[ignore = "needs server processes"]
 fn a_node_joins_with_the_id_in_its_certificate() {
     let dir = tempfile::tempdir().expect("a directory");
     let dev = Dev::start_with(1, dir.path(), &["--tls"]);

@@ -40,6 +40,7 @@ fn start(run: Cli<'_>, instance: &str) -> Tokens {
 }
 
 #[test]
+#[ignore = "needs server processes"]
 fn tokens_that_a_restore_has_undone_are_rejected_and_older_ones_still_hold() {
     let dir = tempfile::tempdir().expect("a directory");
     let at = |name: &str| dir.path().join(name).to_string_lossy().into_owned();

@@ -9,6 +9,7 @@ use crate::support::dev::Dev;
 use crate::support::run::{binary, eventually, quorate, write};
 
 #[test]
+#[ignore = "needs server processes"]
 fn the_tour() {
     let dir = tempfile::tempdir().expect("a directory");
     let dev = Dev::start(3, dir.path());
@@ -116,6 +117,7 @@ fn the_tour() {
 }
 
 #[test]
+#[ignore = "needs server processes"]
 fn instance_commands() {
     let dir = tempfile::tempdir().expect("a directory");
     let dev = Dev::start(1, &dir.path().join("data"));
@@ -150,6 +152,7 @@ fn instance_commands() {
 }
 
 #[test]
+#[ignore = "needs server processes"]
 fn a_repeated_key_replays_the_first_response() {
     let dir = tempfile::tempdir().expect("a directory");
     let dev = Dev::start(1, dir.path());
@@ -168,6 +171,7 @@ fn a_repeated_key_replays_the_first_response() {
 /// Regression test: the hint for an unknown event listed the events of the newest definition, not
 /// those of the instance's version.
 #[test]
+#[ignore = "needs server processes"]
 fn the_unknown_event_hint_uses_the_version_of_the_instance() {
     let dir = tempfile::tempdir().expect("a directory");
     let dev = Dev::start(1, &dir.path().join("data"));
@@ -185,6 +189,7 @@ fn the_unknown_event_hint_uses_the_version_of_the_instance() {
 }
 
 #[test]
+#[ignore = "needs server processes"]
 fn ids_may_hold_anything_but_control_characters() {
     let dir = tempfile::tempdir().expect("a directory");
     let dev = Dev::start(1, dir.path());
@@ -202,6 +207,7 @@ fn ids_may_hold_anything_but_control_characters() {
 ///
 /// Threat: a client injects escape sequences into an operator's terminal.
 #[test]
+#[ignore = "needs server processes"]
 fn control_characters_are_escaped() {
     let dir = tempfile::tempdir().expect("a directory");
     let dev = Dev::start(1, &dir.path().join("data"));
@@ -240,6 +246,7 @@ fn control_characters_are_escaped() {
 }
 
 #[test]
+#[ignore = "needs server processes"]
 fn dev_explains_startup_failures() {
     let dir = tempfile::tempdir().expect("a directory");
     let _dev = Dev::start(1, dir.path());

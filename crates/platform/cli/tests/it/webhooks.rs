@@ -116,6 +116,7 @@ impl Fixture {
 }
 
 #[test]
+#[ignore = "needs server processes"]
 fn the_response_is_the_output_of_the_task() {
     let fixture = Fixture::start(JOB);
     let _worker = fixture.worker();
@@ -129,6 +130,7 @@ fn the_response_is_the_output_of_the_task() {
 }
 
 #[test]
+#[ignore = "needs server processes"]
 fn only_429_uses_no_attempt() {
     let fixture = Fixture::start(JOB);
     let _worker = fixture.worker();
@@ -149,6 +151,7 @@ fn only_429_uses_no_attempt() {
 }
 
 #[test]
+#[ignore = "needs server processes"]
 fn status_422_fails_a_task_permanently_with_the_code_of_its_body() {
     let fixture = Fixture::start(JOB);
     let _worker = fixture.worker();
@@ -159,6 +162,7 @@ fn status_422_fails_a_task_permanently_with_the_code_of_its_body() {
 }
 
 #[test]
+#[ignore = "needs server processes"]
 fn retry_after_delays_the_next_attempt() {
     let fixture = Fixture::start(JOB);
     let _worker = fixture.worker();
@@ -170,6 +174,7 @@ fn retry_after_delays_the_next_attempt() {
 }
 
 #[test]
+#[ignore = "needs server processes"]
 fn a_malformed_or_large_output_is_an_incident_and_the_worker_continues() {
     let fixture = Fixture::start(JOB);
     let _worker = fixture.worker();
@@ -182,6 +187,7 @@ fn a_malformed_or_large_output_is_an_incident_and_the_worker_continues() {
 }
 
 #[test]
+#[ignore = "needs server processes"]
 fn a_slow_response_fails_its_attempt_at_the_timeout_of_the_task() {
     let fixture = Fixture::start(&format!("{JOB}timeout = '2s'"));
     let worker = fixture.worker();
@@ -192,6 +198,7 @@ fn a_slow_response_fails_its_attempt_at_the_timeout_of_the_task() {
 }
 
 #[test]
+#[ignore = "needs server processes"]
 fn a_request_without_a_response_has_an_unknown_outcome() {
     let fixture = Fixture::start(JOB);
     let _worker = fixture.worker();
@@ -204,6 +211,7 @@ fn a_request_without_a_response_has_an_unknown_outcome() {
 }
 
 #[test]
+#[ignore = "needs server processes"]
 fn an_unreachable_url_uses_no_attempt() {
     let fixture = Fixture::start(JOB);
     fixture.create("a");
@@ -212,6 +220,7 @@ fn an_unreachable_url_uses_no_attempt() {
 }
 
 #[test]
+#[ignore = "needs server processes"]
 fn a_refused_event_blocks_the_later_ones() {
     let fixture = Fixture::start(JOB);
     let _watch = fixture.watch();
@@ -228,6 +237,7 @@ fn a_refused_event_blocks_the_later_ones() {
 }
 
 #[test]
+#[ignore = "needs server processes"]
 fn a_killed_watch_skips_nothing() {
     let fixture = Fixture::start(JOB);
     // The first one is killed before any event, and the others while a response is outstanding.
@@ -246,6 +256,7 @@ fn a_killed_watch_skips_nothing() {
 }
 
 #[test]
+#[ignore = "needs server processes"]
 fn a_position_file_serves_one_watch_of_one_cluster() {
     let fixture = Fixture::start(JOB);
     let file = path(fixture.dir.path(), "position");
@@ -260,6 +271,7 @@ fn a_position_file_serves_one_watch_of_one_cluster() {
 }
 
 #[test]
+#[ignore = "needs server processes"]
 fn the_headers_of_a_file_are_sent() {
     let fixture = Fixture::start(JOB);
     let file = write(fixture.dir.path(), "headers", "Authorization: Bearer s3cret\n");

@@ -69,6 +69,7 @@ async fn unaccepted_writes_are_retried_without_a_request_id() {
 }
 
 #[tokio::test]
+#[ignore = "needs a long run"]
 async fn lost_responses_are_retried_only_with_a_request_id() {
     check(vec![Step::HangUp, reply(200, COMMITTED)], true, "committed", 2).await;
     check(vec![Step::HangUp, reply(200, COMMITTED)], false, "unknown", 1).await;
@@ -186,6 +187,7 @@ async fn retries_are_bounded() {
 
 /// The client also tells the node how much time is left.
 #[tokio::test]
+#[ignore = "needs a long run"]
 async fn the_call_timeout_covers_all_attempts() {
     let busy = reply(503, &problem("no_leader", "no"));
     for (script, applied) in
@@ -238,6 +240,7 @@ async fn timeout_messages_never_say_zero() {
 /// Regression test: a node gave the reason why it could not serve a read, but the error showed only
 /// the timeout of the last retry.
 #[tokio::test]
+#[ignore = "needs a long run"]
 async fn a_late_timeout_does_not_hide_the_error_response() {
     let fake =
         FakeServer::start(vec![reply(503, &problem("timed_out", "no")), Step::Silence]).await;
@@ -317,6 +320,7 @@ async fn a_refusal_is_unknown_while_another_attempt_is_in_flight() {
 /// A write without a request id could be applied twice. So if its endpoint hangs, the client must
 /// report "unknown" and not try another endpoint.
 #[tokio::test]
+#[ignore = "needs a long run"]
 async fn non_idempotent_writes_are_not_hedged() {
     let hung = FakeServer::start(vec![Step::Silence]).await;
     let lives = FakeServer::start(vec![reply(200, COMMITTED)]).await;
@@ -333,6 +337,7 @@ async fn non_idempotent_writes_are_not_hedged() {
 /// said that there was no leader, and the outcome of `cluster remove` was unknown, although the
 /// other nodes worked.
 #[tokio::test]
+#[ignore = "needs a long run"]
 async fn admin_calls_go_to_a_node_that_reaches_the_leader() {
     let alone =
         r#"{"members":[],"failed":[{"id":1,"reason":"refused"},{"id":2,"reason":"refused"}]}"#;

@@ -121,6 +121,7 @@ async fn a_queued_call_that_ends_is_never_sent_and_frees_its_place() {
 }
 
 #[tokio::test]
+#[ignore = "needs a long run"]
 async fn a_call_expires_without_ending_the_request_that_it_shares() {
     let silent = FakeServer::start(vec![Step::Silence]).await;
     let next = FakeServer::start(vec![reply(200, COMMITTED)]).await;

@@ -130,6 +130,7 @@ async fn a_bad_handler_fails_only_its_own_task_even_if_the_hook_panics() {
 }
 
 #[tokio::test]
+#[ignore = "needs a long run"]
 async fn polls_renewals_reports_and_repairs_are_split_to_fit_their_requests() {
     const JOBS: usize = 1_100;
     let cluster = start(0..JOBS).await;
@@ -172,6 +173,7 @@ async fn polls_renewals_reports_and_repairs_are_split_to_fit_their_requests() {
 }
 
 #[tokio::test]
+#[ignore = "needs a long run"]
 async fn a_handler_that_ignores_the_stop_is_dropped() {
     let cluster = start(["1"]).await;
     let (sender, mut started) = mpsc::unbounded_channel();

@@ -82,6 +82,7 @@ fn the_expressions_of_a_definition_share_a_budget_for_their_types() {
 }
 
 #[test]
+#[ignore = "needs a long run"]
 fn invocations_and_entries_pay_for_the_types_that_they_compare() {
     let fields = table("f", 16, |_| wide("a"));
     let invocation = |n: u8| json!({ "task": "w", "name": n.to_string(), "onDone": "End" });

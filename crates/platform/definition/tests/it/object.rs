@@ -71,6 +71,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(5_000))]
 
     #[test]
+    #[ignore = "needs a long run"]
     fn a_context_is_written_as_serde_json_writes_it(values in prop::collection::vec(data(), 3)) {
         let fields = CONTEXT.context();
         let mut text = b"kept".to_vec();

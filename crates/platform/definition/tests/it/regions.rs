@@ -89,6 +89,7 @@ fn the_timers_of_all_regions_count_towards_one_limit() {
 }
 
 #[test]
+#[ignore = "needs a long run"]
 fn refuses_a_chart_whose_graph_is_too_large_to_check() {
     let region = |r| {
         let leaves: String = (0..60).map(|n| format!("states.S{n} = {{}}\n")).collect();

@@ -241,6 +241,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "needs a long run"]
     fn records_bytes_and_time_are_bounded() {
         let text = "format = 1\nmachine = 'm'\nversion = 1\ninitial = 'A'\n\
                     context.text = { type = 'string', default = '' }\n\

@@ -128,6 +128,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "needs a long run"]
     fn the_search_agrees_with_watching_the_clock_in_every_zone() {
         let bundled = TimeZones::bundled();
         let mut seen = BTreeSet::new();

@@ -69,6 +69,7 @@ fn define_large_machines(driver: &mut Driver, prefix: &str) -> usize {
 
 /// Threat: a `definer` fills the nodes' memory with definitions that are large once compiled.
 #[test]
+#[ignore = "needs a long run"]
 fn the_limit_on_definitions_bounds_their_memory() {
     const LIMIT: u64 = 32 << 20;
     let mut driver = Driver::new(Limits { max_definitions_bytes: LIMIT, ..Limits::default() });

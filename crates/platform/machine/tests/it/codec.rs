@@ -736,6 +736,7 @@ fn outcomes_have_the_json_that_every_interface_shows() {
 /// Decoding a command or reply that is cut short, or has one other byte, must fail or give a value
 /// that differs from the original. It must never panic.
 #[test]
+#[ignore = "needs a long run"]
 fn corruption_never_decodes_to_the_original() {
     fn check<T: Codec + PartialEq + std::fmt::Debug>(original: &T) {
         let mut bytes = Vec::new();

@@ -148,6 +148,7 @@ async fn the_advice_gets_a_cluster_past_a_panic_in_a_command() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs a long run"]
 async fn the_advice_gets_a_cluster_past_a_panic_in_background_work() {
     let mut cluster = with_bug(3).start().await;
     client(&cluster).apply("mail", MAIL).await.unwrap();

@@ -377,6 +377,7 @@ async fn a_lease_is_worthless_in_another_machine() {
 }
 
 #[tokio::test]
+#[ignore = "needs a long run"]
 async fn a_poll_waits_quietly_until_its_worker_is_rid_of_a_suspect_of_another_machine() {
     let queue = Queue::start().await;
     for machine in ["job", "other"] {

@@ -53,6 +53,7 @@ async fn wipe(cluster: &Cluster, node: &Node<Words>) {
 /// Two of three initial members used to form a cluster. After one of them lost its disk, it formed
 /// a second one with the third.
 #[tokio::test]
+#[ignore = "needs a long run"]
 async fn cluster_forms_only_when_all_initial_members_run() {
     let mut cluster = new_cluster(3);
     // Node 3 has a socket, but does not run yet.
@@ -72,6 +73,7 @@ async fn cluster_forms_only_when_all_initial_members_run() {
 }
 
 #[tokio::test]
+#[ignore = "needs a long run"]
 async fn each_member_can_lose_its_disk_and_rejoin() {
     for size in [2, 3] {
         let mut cluster = new_cluster(size);

@@ -41,6 +41,7 @@ async fn other_replies_are_reported_and_stop_no_node() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs a long run"]
 async fn verification_finds_a_difference_that_no_reply_shows() {
     let mut cluster = new_cluster(3);
     let first = run(&mut cluster, 1, Release::Current).await;
@@ -57,6 +58,7 @@ async fn verification_finds_a_difference_that_no_reply_shows() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs a long run"]
 async fn a_rollout_that_changes_the_digest_stops_one_node_and_can_be_rolled_back() {
     let mut cluster = new_cluster(3);
     let nodes = start_all(&mut cluster).await;

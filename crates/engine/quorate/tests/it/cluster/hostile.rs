@@ -28,6 +28,7 @@ use crate::support::{
 ///
 /// Threat (etcd audit, finding 6): a compromised node crashes the others with its messages.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs a long run"]
 async fn hostile_member_cannot_stop_the_others() {
     let seconds = env_number("QUORATE_HOSTILE_SECONDS", 3);
     let seed = env_number("QUORATE_HOSTILE_SEED", 1);

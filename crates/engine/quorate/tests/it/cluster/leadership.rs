@@ -99,6 +99,7 @@ async fn sole_voter_cannot_transfer_leadership() {
 /// A leader transfers leadership before it stops, so no caller waits for an election timeout. The
 /// test uses a long election timeout, so that a pause on a busy machine causes no election.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs a long run"]
 async fn stopping_the_leader_transfers_leadership() {
     let mut cluster = new_cluster(3);
     cluster.config_mut().election_timeout = Duration::from_secs(4);

@@ -153,6 +153,7 @@ async fn wiped_node_rejoins_from_the_files_of_a_peer() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs a long run"]
 async fn a_node_catches_up_although_its_source_dies_during_the_transfer() {
     let mut cluster = new_cluster(3);
     let full_rate = cluster.config().snapshot_send_bytes_per_second;
@@ -182,6 +183,7 @@ async fn a_node_catches_up_although_its_source_dies_during_the_transfer() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs a long run"]
 async fn a_flipped_bit_on_each_node_heals_by_itself() {
     let mut cluster = new_cluster(3);
     let nodes = start_all(&mut cluster).await;

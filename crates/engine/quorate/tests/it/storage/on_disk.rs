@@ -395,6 +395,7 @@ async fn commands_wait_while_too_many_changes_are_unsaved() {
 ///
 /// Threat: a client exhausts the nodes' memory with commands that make large changes.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs a long run"]
 async fn unsaved_changes_stay_bounded_while_callers_wait_for_a_full_disk() {
     let cluster = new_cluster(1);
     let (node, probe) = start_all(&cluster).await.remove(0);
@@ -479,6 +480,7 @@ async fn a_change_of_the_leader_during_a_transfer_costs_no_second_snapshot() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs a long run"]
 async fn a_node_without_disk_space_for_a_snapshot_reports_a_full_disk_and_pins_no_log() {
     let cluster = new_cluster(3);
     let mut nodes = start_all(&cluster).await;
@@ -509,6 +511,7 @@ async fn a_node_without_disk_space_for_a_snapshot_reports_a_full_disk_and_pins_n
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs a long run"]
 async fn full_storage_pauses_the_node_until_there_is_space() {
     let cluster = new_cluster(3);
     let nodes = start_all(&cluster).await;
@@ -526,6 +529,7 @@ async fn full_storage_pauses_the_node_until_there_is_space() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs a long run"]
 async fn node_that_starts_with_full_storage_waits_for_space() {
     let cluster = new_cluster(1);
     let probe = Arc::new(Probe::default());

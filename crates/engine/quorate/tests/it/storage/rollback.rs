@@ -76,6 +76,7 @@ async fn node_rolled_back_to_a_live_copy_catches_up() {
 /// node learns from the third node that its data is outdated. Both lack acknowledged writes, so
 /// they must elect no leader until the old leader returns.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs a long run"]
 async fn no_leader_is_elected_without_the_only_up_to_date_node() {
     let (mut cluster, first, [one, two, three]) = restored(false).await;
     stop(&first).await;

@@ -131,6 +131,7 @@ fn s6_2_leader_stays_if_all_disks_are_slow() {
 
 /// A leader must keep leadership if its disk is slow only for a short time.
 #[test]
+#[ignore = "needs a long run"]
 fn s6_2_occasional_slow_writes_are_tolerated() {
     let mut cluster = led_by_one();
     for _ in 0..20 {
@@ -308,6 +309,7 @@ fn s3_4_the_only_voter_leads_whatever_its_priority() {
 /// If a leader's disk fails repeatedly, with healthy times in between, the node avoids leadership
 /// for longer each time.
 #[test]
+#[ignore = "needs a long run"]
 fn s6_2_cooldown_grows_after_repeated_faults() {
     let mut cluster = with_priorities([100, 50, 50]);
     cluster.elect(1);

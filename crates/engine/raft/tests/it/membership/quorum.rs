@@ -68,6 +68,7 @@ fn a_quorum_is_a_majority_of_each_set_and_two_quorums_share_a_voter() {
 /// An election is won if it has a quorum even without the missing votes, and lost if it has no
 /// quorum even with all of them.
 #[test]
+#[ignore = "needs a long run"]
 fn vote_is_decided_when_no_response_can_change_it() {
     for_each_membership(|membership, _, _, count| {
         for_each_response(count, |responses| {

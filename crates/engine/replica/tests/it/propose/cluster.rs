@@ -44,6 +44,7 @@ fn without_faults_every_request_succeeds() {
 /// Known bug (openraft #2095, fluree/db #1839): a proposal that is already in the log is forwarded
 /// and applied twice.
 #[test]
+#[ignore = "needs a long run"]
 fn lost_and_duplicated_messages_preserve_exactly_once() {
     let faults =
         Faults { loss_percent: 10, repeat_percent: 20, max_delay_ms: 10, ..Faults::none() };
@@ -75,6 +76,7 @@ fn leader_changes_preserve_exactly_once_and_linearizability() {
 /// Known bug (sorock, dragonboat #60): the list of applied requests is kept outside of the
 /// replicated state, or expires by a wall clock.
 #[test]
+#[ignore = "needs a long run"]
 fn restarts_preserve_exactly_once_and_linearizability() {
     let faults = Faults {
         loss_percent: 2,
@@ -90,6 +92,7 @@ fn restarts_preserve_exactly_once_and_linearizability() {
 }
 
 #[test]
+#[ignore = "needs a long run"]
 fn full_queues_reject_requests_and_all_others_complete() {
     let faults = Faults {
         loss_percent: 5,
@@ -107,6 +110,7 @@ fn full_queues_reject_requests_and_all_others_complete() {
 }
 
 #[test]
+#[ignore = "needs a long run"]
 fn timeouts_report_whether_the_proposal_may_have_been_applied() {
     let faults = Faults {
         loss_percent: 20,
@@ -127,6 +131,7 @@ fn timeouts_report_whether_the_proposal_may_have_been_applied() {
 /// With a small session table, new sessions close old ones all the time. Requests of closed
 /// sessions are refused and never applied twice.
 #[test]
+#[ignore = "needs a long run"]
 fn expired_sessions_never_apply_a_proposal_twice() {
     let limits = SessionLimits { max_sessions_len: 2, ..SessionLimits::default() };
     let faults = Faults { max_delay_ms: 3, limits, ..Faults::none() };

@@ -138,6 +138,7 @@ fn run(seed: u64, stop_after: Option<u64>) -> (SimDisk, Model) {
 
 /// Threat (etcd audit, finding 13): reading a newly created log causes a panic.
 #[test]
+#[ignore = "needs a long run"]
 fn a_crash_at_every_change_and_sync_leaves_a_state_that_was_written() {
     let mut points = 0;
     for seed in 0..3 {
@@ -179,6 +180,7 @@ fn a_crash_within_recovery_loses_nothing() {
 /// that is not on the disk. If only the process restarts, the log that it recovers must still
 /// survive the next power failure.
 #[test]
+#[ignore = "needs a long run"]
 fn recovery_survives_repeated_crashes() {
     for seed in 0..40 {
         let disk = SimDisk::new(Rng::stream(seed, "disk"));

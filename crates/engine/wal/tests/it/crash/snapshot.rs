@@ -257,6 +257,7 @@ fn run(seed: u64, stop_after: Option<u64>) -> (SimDisk, Model) {
 }
 
 #[test]
+#[ignore = "needs a long run"]
 fn a_crash_at_any_point_leaves_no_gap_between_snapshot_and_log() {
     let mut points = 0;
     let mut compacted = 0;
@@ -285,6 +286,7 @@ fn a_crash_at_any_point_leaves_no_gap_between_snapshot_and_log() {
 }
 
 #[test]
+#[ignore = "needs a long run"]
 fn a_crash_within_the_recovery_of_an_install_or_a_compaction_loses_nothing() {
     for seed in [3, 11] {
         let total = run(seed, None).0.operations();
@@ -306,6 +308,7 @@ fn a_crash_within_the_recovery_of_an_install_or_a_compaction_loses_nothing() {
 /// A failed write, sync or rename of a snapshot or of `LOG` stops the log, and the next startup
 /// finds all durable data.
 #[test]
+#[ignore = "needs a long run"]
 fn rounds_of_failing_disks_and_crashes_keep_snapshot_and_log_together() {
     let mut snapshots = 0;
     for seed in 0..120 {

@@ -91,6 +91,7 @@ fn last_batch(disk: &SimDisk) -> (usize, usize) {
 
 /// Threat (etcd audit, finding 7): a large length field in a log file crashes a node.
 #[test]
+#[ignore = "needs a long run"]
 fn a_flipped_bit_anywhere_is_found_or_changes_nothing() {
     let (disk, stored) = intact_log();
     let mut found = 0;

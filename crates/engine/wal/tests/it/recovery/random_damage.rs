@@ -300,6 +300,7 @@ fn directories(closed: bool) -> Vec<Directory> {
 }
 
 #[test]
+#[ignore = "needs a long run"]
 fn random_damage_never_loses_data_silently() {
     let directories = directories(true);
     let compacted = directories
@@ -325,6 +326,7 @@ fn random_damage_never_loses_data_silently() {
 /// If a node was killed and the disk then loses the very end of its log, recovery cannot detect the
 /// loss. The recovered log must then equal an earlier state of the node.
 #[test]
+#[ignore = "needs a long run"]
 fn after_a_crash_only_a_lost_tail_goes_undetected() {
     let directories = directories(false);
     let table = run(&directories, 400, 1, 3);

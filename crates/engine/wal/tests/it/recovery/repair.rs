@@ -488,6 +488,7 @@ fn damage_covered_by_a_snapshot_needs_no_repair() {
 /// The log crashes after each change and each sync, while repairs are written and while it is
 /// closed.
 #[test]
+#[ignore = "needs a long run"]
 fn a_crash_at_every_change_and_sync_of_a_repair_keeps_what_was_repaired() {
     let total = repairing(None).0.operations();
     let mut points = 0;

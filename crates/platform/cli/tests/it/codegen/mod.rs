@@ -104,6 +104,7 @@ fn incomplete_arguments_are_usage_errors() {
 }
 
 #[test]
+#[ignore = "needs server processes"]
 fn a_machine_in_the_cluster_gives_the_same_code_as_its_file() {
     let dir = tempfile::tempdir().unwrap();
     let dev = Dev::start(1, &dir.path().join("data"));

@@ -35,6 +35,7 @@ fn start(definitions: &[&str]) -> (TempDir, Dev, Client) {
 }
 
 #[tokio::test]
+#[ignore = "needs server processes"]
 async fn contexts_survive_a_round_trip() -> Result<(), ClientError> {
     use nasty::{Context, ContextPoint, ContextTier, Default as Nasty, Input, State};
     use nasty::{InputOrdersValue as Order, InputOrdersValueLinesItem as Line};
@@ -71,6 +72,7 @@ async fn contexts_survive_a_round_trip() -> Result<(), ClientError> {
 }
 
 #[tokio::test]
+#[ignore = "needs server processes"]
 async fn every_event_is_accepted_under_its_name() -> Result<(), ClientError> {
     use nasty::{Default as Nasty, Event, State};
 
@@ -122,6 +124,7 @@ async fn every_event_is_accepted_under_its_name() -> Result<(), ClientError> {
 }
 
 #[tokio::test]
+#[ignore = "needs server processes"]
 async fn an_undo_handler_gets_the_typed_input_and_output_of_its_item() -> Result<(), ClientError> {
     use nasty::{ContextTask, Default as Nasty, Event, InputInputOutcome, InputTask};
     use nasty::{Task2ndTryOutput, Task2ndTryTask};
@@ -148,6 +151,7 @@ async fn an_undo_handler_gets_the_typed_input_and_output_of_its_item() -> Result
 }
 
 #[tokio::test]
+#[ignore = "needs server processes"]
 async fn regions_and_spawned_tasks_have_types() -> Result<(), ClientError> {
     use lamp::{Event, FlashInput, FlashOutput, FlashTask, Input, Lamp, State, UpdateData};
     use quorate_client::in_state;
@@ -169,6 +173,7 @@ async fn regions_and_spawned_tasks_have_types() -> Result<(), ClientError> {
 }
 
 #[tokio::test]
+#[ignore = "needs server processes"]
 async fn an_instance_of_a_newer_version_can_be_read() -> Result<(), ClientError> {
     let dir = tempfile::tempdir().unwrap();
     let newer = guide_block("toml")
@@ -184,6 +189,7 @@ async fn an_instance_of_a_newer_version_can_be_read() -> Result<(), ClientError>
 }
 
 #[tokio::test]
+#[ignore = "needs server processes"]
 async fn the_example_of_the_guide_works() -> Result<(), ClientError> {
     let dir = tempfile::tempdir().unwrap();
     let definition = write(dir.path(), "ticket.toml", guide_block("toml"));

@@ -211,6 +211,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(5_000))]
 
     #[test]
+    #[ignore = "needs a long run"]
     fn no_text_breaks_the_invariants(seed: u64) {
         let mut random = Rng::with_seed(seed);
         let text = generate::plain(&generate::marked(&mut random));

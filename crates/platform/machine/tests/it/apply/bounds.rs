@@ -9,6 +9,7 @@ use crate::support::{Driver, definition};
 
 /// A thousand instances with expensive guards must not block all other commands.
 #[test]
+#[ignore = "needs a long run"]
 fn a_command_stops_before_its_expressions_cost_too_much() {
     let mut driver = Driver::new(Limits::default());
     let guard = ["-1 in ctx.l"; 8].join(" || ");

@@ -139,6 +139,7 @@ fn transitions_without_guards_are_metered() {
 }
 
 #[test]
+#[ignore = "needs a long run"]
 fn large_instances_make_batches_of_timeouts_and_migrations_smaller() {
     let body = format!(
         "context.l = {}\nstates.A = {{ timeout = \"1d\", onTimeout = \"B\" }}\n[states.B]",

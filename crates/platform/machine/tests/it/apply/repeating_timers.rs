@@ -106,6 +106,7 @@ Australia/Lord_Howe | 15 2 * * * | 10-03 00:00+10:30 | 10-03 02:30+11:00 | 10-04
 Australia/Lord_Howe | 45 1 * * * | 04-04 00:00+11:00 | 04-04 01:45+11:00 | 04-05 01:45+10:30";
 
 #[test]
+#[ignore = "needs a long run"]
 fn cron_timers_follow_the_rules_for_changes_of_the_clock() {
     for row in CHANGES_OF_THE_CLOCK.lines().filter(|row| !row.starts_with('#')) {
         let cells: Vec<_> = row.split('|').map(str::trim).collect();

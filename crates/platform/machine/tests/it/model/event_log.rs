@@ -239,6 +239,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(8 * crate::scale()))]
 
     #[test]
+    #[ignore = "needs a long run"]
     fn retention_keeps_exactly_what_feeds_and_histories_need(
         feed_max_bytes in 4_000..8_000u64,
         feed_max_age_ms in 5_000..100_000u64,

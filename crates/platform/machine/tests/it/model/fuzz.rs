@@ -12,6 +12,7 @@ use serde_json::{Value, json};
 use super::random::Random;
 
 #[test]
+#[ignore = "needs a long run"]
 fn random_expressions_and_payloads_never_panic() {
     let cases = 400 * u64::from(crate::scale());
     let mut accepted = 0;

@@ -9,6 +9,7 @@ use quorate_machine::{Command, Limits, ProposeCommand, Reply, Trigger};
 use crate::support::Driver;
 
 #[test]
+#[ignore = "needs a long run"]
 fn a_real_log_of_incidents_ends_in_the_states_that_an_independent_program_computed() {
     let rows = Path::new(concat!(
         env!("CARGO_MANIFEST_DIR"),

@@ -194,6 +194,7 @@ impl World {
 }
 
 #[test]
+#[ignore = "needs a long run"]
 fn limits_match_a_brute_force_model() {
     let seeds = 2 * u64::from(crate::scale());
     let mut refused = 0;

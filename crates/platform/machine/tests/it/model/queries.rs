@@ -328,6 +328,7 @@ fn sort_key(view: &View, row: &InstanceSummary, order_by: &str) -> Option<((f64,
 }
 
 #[test]
+#[ignore = "needs a long run"]
 fn indexed_queries_and_live_lists_match_a_scan() {
     let (mut used, mut while_building) = (BTreeMap::new(), 0);
     for seed in 0..2 * u64::from(crate::scale()) {

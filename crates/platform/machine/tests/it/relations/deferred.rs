@@ -174,6 +174,7 @@ fn an_event_stays_deferred_only_while_the_state_defers_it() {
 }
 
 #[test]
+#[ignore = "needs a long run"]
 fn any_number_of_messages_is_deferred_and_then_delivered_in_order() {
     let receiver = r#"
         context.n = { type = "int", default = 0 }

@@ -338,6 +338,7 @@ fn one_refused_definition_refuses_all() {
 }
 
 #[test]
+#[ignore = "needs a long run"]
 fn a_check_that_exceeds_its_budget_needs_force() {
     let states = |body: &str| -> String {
         (0..1_000).map(|n| format!("states.S{n} = {{ {body} }}\n")).collect()

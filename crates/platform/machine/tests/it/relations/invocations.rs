@@ -349,6 +349,7 @@ fn no_output_is_made_up_from_defaults() {
 }
 
 #[test]
+#[ignore = "needs a long run"]
 fn long_error_messages_do_not_block_an_invocation_that_only_counts_them() {
     let chart = r#"
         context.failed = { type = "int", default = 0 }

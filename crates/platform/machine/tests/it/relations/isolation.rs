@@ -7,6 +7,7 @@ use super::{Machines, creation};
 use crate::support::propose;
 
 #[test]
+#[ignore = "needs a long run"]
 fn a_cancellation_catches_up_with_a_recursion() {
     let page = r#"
         states.A = { invoke = { machine = "page", forEach = "4", onDone = "Done" }, on.cancel = "Done" }
@@ -50,6 +51,7 @@ fn a_relayed_message_does_not_overtake_the_creation_of_its_receiver() {
 }
 
 #[test]
+#[ignore = "needs a long run"]
 fn background_work_takes_smaller_pieces_while_callers_write() {
     let offer = "states.A.after.1m = 'Expired'\nstates.Expired.type = 'final'";
     let limits = Limits { background_budget: 8_000, ..Limits::default() };

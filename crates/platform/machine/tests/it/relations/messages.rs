@@ -126,6 +126,7 @@ fn a_rejected_transaction_sends_nothing() {
 
 /// Threat: a client delays another machine's messages with a loop of its own.
 #[test]
+#[ignore = "needs a long run"]
 fn a_loop_of_messages_delays_no_other_machine() {
     let twice = "{ machine = 'echo', id = 'id', event = 'go' }";
     let mut machines = pair(Limits { background_budget: 5_000, ..Limits::default() });

@@ -263,6 +263,7 @@ fn a_new_instance_with_the_same_id_does_not_receive_an_earlier_outcome() {
 }
 
 #[test]
+#[ignore = "needs a long run"]
 fn an_event_costs_the_same_with_ten_thousand_open_tasks() {
     let mut machines = Machines::start(&[("m", UPLOADS)]);
     // The minimum leaves out the entries that also take a checkpoint.

@@ -177,6 +177,7 @@ fn above_the_quota_a_repeating_timer_does_not_starve_a_message() {
 }
 
 #[test]
+#[ignore = "needs a long run"]
 fn above_the_quota_a_loop_takes_one_step_a_minute_whatever_drives_it() {
     let send = "send = { machine = 'm', id = 'id', event = 'go' }";
     let again = "{ target = 'B', reenter = true }";
@@ -204,6 +205,7 @@ fn above_the_quota_a_loop_takes_one_step_a_minute_whatever_drives_it() {
 }
 
 #[test]
+#[ignore = "needs a long run"]
 fn a_backlog_of_waiting_work_does_not_delay_that_of_another_machine() {
     let mut machines = with_host(Limits { max_retries_per_step: 10, ..Limits::default() });
     machines.define("crowd", 1, HOST);

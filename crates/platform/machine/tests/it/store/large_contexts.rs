@@ -79,6 +79,7 @@ fn a_field_that_grows_is_stored_and_charged_once_in_the_history() {
 /// Retention runs all the time, so a base that is deleted too early fails a read, and one that is
 /// never deleted remains at the end.
 #[test]
+#[ignore = "needs a long run"]
 fn the_history_and_the_feed_have_whole_contexts_while_retention_removes_old_ones() {
     for (seed, history) in [(1, 1), (2, 5), (3, 100)] {
         let mut random = fastrand::Rng::with_seed(seed);

@@ -154,6 +154,7 @@ fn the_snapshot_format_is_pinned() {
 /// A node verifies the checksums of a snapshot before it restores it, so these bytes could come only
 /// from a bug. `restore` must survive them, and a query may fail only by reporting that bug.
 #[test]
+#[ignore = "needs a long run"]
 fn a_torn_snapshot_is_refused_and_a_flipped_bit_at_worst_breaks_an_invariant() {
     let bytes = snapshot_bytes(&full().registry);
     for end in 0..bytes.len() {

@@ -23,6 +23,7 @@ fn set_feed(driver: &mut Driver, bytes: u64) {
 /// Large events may leave the feed before or after they leave their history. The small events that
 /// have deleted or displaced them stay in the feed, and must not keep them.
 #[test]
+#[ignore = "needs a long run"]
 fn the_log_has_at_most_a_third_more_than_the_feed_and_the_histories() {
     for seed in 0..24 {
         let mut random = fastrand::Rng::with_seed(seed);

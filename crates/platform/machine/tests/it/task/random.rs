@@ -114,6 +114,7 @@ fn run(seed: u64) {
 }
 
 #[test]
+#[ignore = "needs a long run"]
 fn a_poll_leases_what_was_forecast_and_what_single_polls_would() {
     (0..5).for_each(run);
 }

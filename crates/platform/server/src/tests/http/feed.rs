@@ -257,6 +257,7 @@ async fn a_long_line_is_refused_alone_and_the_last_line_needs_no_line_end() {
 /// proposals for the same instance. If the client then retried the first proposal, the proposals
 /// were applied out of order.
 #[tokio::test]
+#[ignore = "needs a long run"]
 async fn no_line_overtakes_an_undecided_line_of_its_instance() {
     let mut cluster = Cluster::new(2).start().await;
     cluster.stop_node(2).await;

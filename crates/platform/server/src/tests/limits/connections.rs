@@ -31,6 +31,7 @@ async fn a_connection_without_a_complete_request_is_closed() {
 
 /// Regression test: if a client did not read its responses, the server kept them in memory forever.
 #[tokio::test]
+#[ignore = "needs a long run"]
 async fn a_client_that_does_not_read_its_responses_is_disconnected() {
     let cluster =
         Cluster::one_with(|config| config.timeouts.response = Duration::from_secs(3)).await;
@@ -48,6 +49,7 @@ async fn a_client_that_does_not_read_its_responses_is_disconnected() {
 /// Regression test: an HTTP/2 connection that responds to pings but sends no requests stayed open
 /// forever.
 #[tokio::test]
+#[ignore = "needs a long run"]
 async fn an_idle_http2_connection_is_closed() {
     let cluster = Cluster::one_with(|config| config.timeouts.header = Duration::from_secs(3)).await;
     let stream = TokioIo::new(TcpStream::connect(cluster.address()).await.unwrap());

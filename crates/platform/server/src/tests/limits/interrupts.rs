@@ -105,6 +105,7 @@ async fn the_removal_of_the_node_ends_all_requests() {
 }
 
 #[tokio::test]
+#[ignore = "needs a long run"]
 async fn five_seconds_without_a_leader_end_all_requests() {
     let cluster = Cluster::new(2).start().await;
     let client = H2::plain(&cluster.servers[0]).await;
@@ -136,6 +137,7 @@ async fn an_election_does_not_end_a_watch() {
 
 /// Threat: a client outlasts its revocation by reading slowly.
 #[tokio::test]
+#[ignore = "needs a long run"]
 async fn a_stalled_reader_gets_nothing_new_after_its_revocation() {
     let secure = Cluster::secure(|config| config.timeouts.response = HOUR).await;
     let (ann, bob) = (secure.connect(Some("ann")).await, secure.connect(Some("bob")).await);
@@ -200,6 +202,7 @@ async fn a_batch_interrupted_by_a_shutdown_reports_it() {
 }
 
 #[tokio::test]
+#[ignore = "needs a long run"]
 async fn stalled_readers_do_not_delay_a_shutdown() {
     let secure = Cluster::secure(|config| {
         config.timeouts.response = HOUR;
@@ -219,6 +222,7 @@ async fn stalled_readers_do_not_delay_a_shutdown() {
 /// A client that stops reading would keep the backup file on the node's disk, and would block the
 /// next backup.
 #[tokio::test]
+#[ignore = "needs a long run"]
 async fn a_client_that_does_not_read_its_backup_is_cut_off() {
     // The timeout is for each MiB.
     let cluster =

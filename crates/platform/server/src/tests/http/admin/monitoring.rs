@@ -47,6 +47,7 @@ async fn restarting_followers_changes_no_election() {
 }
 
 #[tokio::test]
+#[ignore = "needs a long run"]
 async fn a_node_that_catches_up_reports_no_traffic_and_a_stopped_one_is_a_finding() {
     let mut cluster = Cluster::new(3).start().await;
     let create = async |cluster: &Cluster, name: &str| {

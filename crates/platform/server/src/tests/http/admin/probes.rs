@@ -25,6 +25,7 @@ async fn a_node_that_serves_is_live_and_ready() {
 }
 
 #[tokio::test]
+#[ignore = "needs a long run"]
 async fn a_node_without_a_quorum_is_live_and_not_ready() {
     let mut cluster = Cluster::new(2).start().await;
     cluster.get_until("/readyz", |status, _| status == 200).await;

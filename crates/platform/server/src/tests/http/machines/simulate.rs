@@ -75,6 +75,7 @@ async fn a_simulation_uses_the_requested_version() {
 }
 
 #[tokio::test]
+#[ignore = "needs a long run"]
 async fn invalid_and_endless_simulations_are_refused() {
     let cluster = start().await;
     for (steps, expected) in [

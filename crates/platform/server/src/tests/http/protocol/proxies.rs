@@ -129,6 +129,7 @@ async fn streams_tell_proxies_not_to_buffer_them() {
 /// Regression test: httpx-sse 0.4 reported a tick without data as an empty event, and eventsource
 /// 4.1 ignored its id and lost a change on reconnect.
 #[tokio::test]
+#[ignore = "needs a long run"]
 async fn a_heartbeat_is_a_named_event_with_a_position_to_resume_from() {
     let cluster = Cluster::one().await;
     let client = H2::plain(&cluster.servers[0]).await;

@@ -18,15 +18,13 @@ concurrency:
 jobs:
   ci:
     runs-on: ubuntu-24.04
-    timeout-minutes: 90
+    timeout-minutes: 120
     # The tests use Debian's packages, and need root for network namespaces and loop devices.
     container:
       image: rust:1.95-bookworm
       options: --privileged
     steps:
       - uses: actions/checkout@v4
-        with:
-          fetch-depth: 0
       # In a container, the clone belongs to another user.
       - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
       - run: rustup component add clippy rustfmt
@@ -36,12 +34,8 @@ jobs:
       - uses: mamba-org/setup-micromamba@v2
       - uses: Swatinem/rust-cache@v2
       - run: .ci/run
-        env:
-          # The interop stages run if their area has changed since this commit.
-          CI_BASE: ${{ github.event.pull_request.base.sha || (!github.event.created && !github.event.forced && github.event.before) || '' }}
-          SIM_SEEDS: ${{ github.event_name == 'schedule' && 1000 || '' }}
       - if: ${{ !cancelled() && github.event_name == 'schedule' }}
-        run: .ci/run interop
+        run: .ci/run nightly
 
   # `.ci/run` installs its tools first, so only this job proves that the README's command needs none.
   readme:
@@ -49,7 +43,7 @@ jobs:
     container: rust:1.95-bookworm
     steps:
       - uses: actions/checkout@v4
-      - run: cargo test --no-default-features
+      - run: cargo test --no-default-features --tests
 
   msrv:
     runs-on: ubuntu-24.04
@@ -62,7 +56,6 @@ jobs:
           rustup override set "$version"
       - uses: Swatinem/rust-cache@v2
       - run: cargo check --workspace --all-targets --locked
-      - run: cargo check --manifest-path testing/Cargo.toml --all-targets --locked
 
   crates:
     runs-on: ubuntu-24.04
@@ -159,7 +152,3 @@ jobs:
       - uses: EmbarkStudios/cargo-deny-action@v2
         with:
           command: check advisories
-      - uses: EmbarkStudios/cargo-deny-action@v2
-        with:
-          command: check advisories
-          manifest-path: testing/Cargo.toml

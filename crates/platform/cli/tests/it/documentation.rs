@@ -219,6 +219,14 @@ fn console_blocks_show_the_real_output() {
     }
 }
 
+/// This is the one test with server processes that is not ignored.
+#[test]
+fn the_walk_through_of_the_readme_works_on_three_nodes() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let dev = Dev::start(3, &dir.path().join("data"));
+    run(examples("../README.md", dir.path()), dir.path(), &dev.endpoints);
+}
+
 #[test]
 #[ignore = "needs server processes"]
 fn cli_docs_match_the_output() {

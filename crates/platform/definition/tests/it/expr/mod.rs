@@ -2,9 +2,9 @@
 
 mod calendar;
 mod generate;
+mod interop;
 mod invariants;
 mod language;
-mod oracles;
 
 use quorate_definition::expr::Expression;
 use quorate_definition::meter::Meter;

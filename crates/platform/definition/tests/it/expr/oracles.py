@@ -1,4 +1,4 @@
-"""Reads the cases of oracles.rs, and prints those on which the oracle disagrees with Quorate."""
+"""Reads the cases of interop.rs, and prints those on which the oracle disagrees with Quorate."""
 
 import json
 import math

@@ -4,6 +4,6 @@ mod event_log;
 mod fuzz;
 mod incidents;
 mod indexes;
+mod interop;
 mod queries;
 mod random;
-mod xstate;

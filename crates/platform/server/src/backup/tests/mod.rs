@@ -1,5 +1,5 @@
 //! The real upload and restore, between a simulated cluster and a simulated bucket, in simulated time.
-//! `testing/e2e/tests/it/disks/backups.rs` has the tests with real ones.
+//! `testing/e2e/tests/it/disks/backups` has the tests with real ones.
 
 mod bucket;
 mod cluster;

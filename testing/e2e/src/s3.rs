@@ -1,9 +1,8 @@
 //! A real S3 server: SeaweedFS, which `.ci/install-tools` installs.
 
 use std::process::Command;
-use std::time::{Duration, Instant};
 
-use anyhow::{Result, ensure};
+use anyhow::Result;
 
 use crate::fault::process::{pause, signal};
 use crate::process::Daemon;
@@ -13,9 +12,6 @@ use crate::{free_address, http};
 pub const ACCESS_KEY: &str = "e2e-access-key";
 /// Its secret.
 pub const SECRET_KEY: &str = "e2e-secret-key";
-
-/// A start takes about 20 seconds at most, nearly all of which SeaweedFS sleeps.
-const START_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A running server with the bucket `backups`.
 pub struct S3 {
@@ -27,20 +23,14 @@ pub struct S3 {
 impl S3 {
     /// Starts a server on free ports, and waits until it stores objects.
     pub fn start() -> Result<S3> {
-        // The services of SeaweedFS 4.18 start concurrently, and on rare occasions it never gets ready.
-        let retry = |error| {
-            eprintln!("starting SeaweedFS again: {error:#}");
-            S3::start_once()
-        };
-        S3::start_once().or_else(retry).or_else(retry)
-    }
-
-    fn start_once() -> Result<S3> {
         let dir = tempfile::tempdir()?;
         let mut command = Command::new("weed");
         command.current_dir(dir.path());
         command.env("AWS_ACCESS_KEY_ID", ACCESS_KEY).env("AWS_SECRET_ACCESS_KEY", SECRET_KEY);
         command.args(["server", "-dir=.", "-s3", "-s3.port.iceberg=0"]);
+        // By default, SeaweedFS accepts no write if less than 1 % of the host's disk is free, and a
+        // single master still holds an election.
+        command.args(["-volume.minFreeSpace=0", "-master.peers=none"]);
         command.args(["-volume.max=100", "-master.volumeSizeLimitMB=256"]);
         command.args(["-filer.localSocket=filer.sock", "-s3.localSocket=s3.sock"]);
         let mut listen = |flag: &str| {
@@ -66,15 +56,7 @@ impl S3 {
         let is_ready = || {
             http::is_ok(&address, "/status") && write().is_ok_and(|output| output.status.success())
         };
-        let deadline = Instant::now() + START_TIMEOUT;
-        daemon.wait_until(|| is_ready() || Instant::now() >= deadline)?;
-        ensure!(
-            Instant::now() < deadline,
-            "SeaweedFS is not ready: status {:?}, write {:?}\n{}",
-            http::get(&address, "/status"),
-            write(),
-            daemon.output()?
-        );
+        daemon.wait_until(is_ready)?;
         Ok(S3 { daemon, address, _dir: dir })
     }
 

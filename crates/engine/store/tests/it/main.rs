@@ -12,7 +12,7 @@ mod syncs;
 mod table;
 mod tombstones;
 
-/// How many times its default number of seeds a random test runs. CI sets `QUORATE_TEST_SCALE` to 5.
+/// How many times its default number of seeds a random test runs. The nightly tier sets it to 5.
 fn scale() -> u32 {
     std::env::var("QUORATE_TEST_SCALE").map_or(1, |text| text.parse().expect("a number"))
 }

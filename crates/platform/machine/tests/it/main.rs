@@ -17,7 +17,7 @@ mod store;
 mod support;
 mod task;
 
-/// How many times its default number of seeds a random test runs. CI sets `QUORATE_TEST_SCALE` to 5.
+/// How many times its default number of seeds a random test runs. The nightly tier sets it to 5.
 fn scale() -> u32 {
     std::env::var("QUORATE_TEST_SCALE").map_or(1, |text| text.parse().expect("a number"))
 }

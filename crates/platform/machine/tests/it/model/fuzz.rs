@@ -1,5 +1,6 @@
 //! Random expressions, payloads and conditions never cause a panic. To run more cases:
-//! `QUORATE_TEST_SCALE=2500 cargo test --release -p quorate-machine --test it model::fuzz`.
+//! `QUORATE_TEST_SCALE=2500 cargo test --release -p quorate-machine --test it model::fuzz --
+//! --include-ignored`.
 
 use quorate_api::proposal::Expect;
 use quorate_machine::{

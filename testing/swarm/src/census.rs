@@ -1,14 +1,20 @@
-//! Compares the counts and lists by state, which come from indexes, with a scan of all instances.
+//! Compares the counts and lists, which come from indexes, and the histories with a scan of all
+//! instances.
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use quorate_api::history::HistoryKind;
 use quorate_api::instance::{Count, Instance, InstanceSummary};
 use quorate_machine::{Filter, View};
 use quorate_sim::check::Violation;
 
 use crate::definitions::chart::{is_within, lineage};
+use crate::definitions::data::{CONDITIONS, Guard};
 
 const EXACT: &str = "the counts and lists of each state and region equal a scan";
+
+/// How many of the newest revisions of each instance are read.
+const CHECKED_REVISIONS: u64 = 8;
 
 /// `machine` must exist.
 pub(crate) fn check(view: &View, machine: &str) -> Result<(), Violation> {
@@ -23,6 +29,8 @@ pub(crate) fn check(view: &View, machine: &str) -> Result<(), Violation> {
     }
     let matching: Vec<_> = all.iter().filter(|it| it.context["priority"] == 0).cloned().collect();
     check_count(&tally.count, &matching)?;
+    check_conditions(view, machine, &all)?;
+    all.iter().try_for_each(|it| check_history(view, it))?;
 
     let leaves = all.iter().flat_map(|it| &it.regions).map(|it| it.state.as_str());
     for path in leaves.flat_map(lineage).collect::<BTreeSet<_>>() {
@@ -47,6 +55,47 @@ pub(crate) fn check(view: &View, machine: &str) -> Result<(), Violation> {
             );
         }
     }
+    Ok(())
+}
+
+/// Checks the lists that the declared indexes can answer.
+fn check_conditions(view: &View, machine: &str, all: &[Instance]) -> Result<(), Violation> {
+    for condition in CONDITIONS {
+        let Guard::Equals(field, value) = condition else { continue };
+        let value = field.to_json(Some(value));
+        let matching = all.iter().filter(|it| it.context.get(field.name()) == Some(&value));
+        let expected: Vec<_> = matching.map(|it| &it.id).collect();
+        let filter = Filter { condition: Some(condition.text()), ..Filter::default() };
+        let rows = list(view, machine, &filter);
+        let mut found: Vec<_> = rows.iter().map(|it| &it.id).collect();
+        found.sort();
+        ensure!(
+            found == expected,
+            "a list with a condition equals a scan",
+            "it is wrong: {found:?} for {filter:?}, not {expected:?}"
+        );
+    }
+    Ok(())
+}
+
+/// Checks the newest revisions in the history of an instance.
+fn check_history(
+    view: &View,
+    Instance { machine, id, revision, .. }: &Instance,
+) -> Result<(), Violation> {
+    let from = revision.saturating_sub(CHECKED_REVISIONS) + 1;
+    let read = |from| view.history(machine, id, from, usize::MAX);
+    // A definition can limit the history to fewer revisions.
+    let history = read(Some(from)).or_else(|_| read(None)).expect("the instance exists");
+    let changes = history.records.iter().filter(|it| {
+        !matches!(it.kind, HistoryKind::Rejected { .. } | HistoryKind::Incident { .. })
+    });
+    let found: Vec<_> = changes.map(|it| it.revision).collect();
+    ensure!(
+        found.first().is_some_and(|first| found.iter().copied().eq(*first..=*revision)),
+        "a history has each of its revisions once",
+        "it is wrong: {found:?} for revision {revision} of {machine}/{id}"
+    );
     Ok(())
 }
 

@@ -17,13 +17,15 @@ use quorate_replica::state_machine::{Codec, Context, OnDisk, StateMachine};
 use quorate_sim::MemoryStore;
 use quorate_sim::check::Violation;
 
+use crate::abstentions::{Excuse, Subject, Tally};
 use crate::definitions::MACHINES;
 use crate::dry_run::Applied;
+use crate::flow::Flow;
 use crate::ledger::Ledger;
-use crate::model::Comparison;
 use crate::run::{Cost, Measure};
-use crate::setup::Setup;
-use crate::twin::{EarlyPauses, Twin, check_as_transaction};
+use crate::setup::{Scope, Setup};
+use crate::turns::Turns;
+use crate::twin::{Twin, check_as_transaction};
 use crate::{census, clock};
 
 const ATOMIC: &str = "a transaction is applied wholly or not at all";
@@ -36,9 +38,11 @@ const MAX_ENTRIES_UNTIL_REST: usize = 200_000;
 /// Far more than it takes to delete the instances of a machine one at a time.
 const MAX_BULK_DELETIONS: usize = 5_000;
 
-/// Machines that are still busy after this many wake entries, or transitions, are taken to be in a loop.
-const MAX_ENTRIES_TO_SETTLE: usize = 60;
+/// Machines that are still busy after this many transitions are taken to be in a loop.
 const MAX_TRANSITIONS_TO_SETTLE: u64 = 100;
+
+/// Enough to work off the backlog of a loop, one job per entry.
+const MAX_ENTRIES_TO_SETTLE: usize = 3_000;
 
 /// Longer than any pause that slows a loop down.
 const LONG_PAUSE_MS: u64 = 70_000;
@@ -50,11 +54,13 @@ pub(crate) struct Checked {
     pub(crate) registry: Registry,
     /// The entry that was applied last.
     pub(crate) last: Context,
-    pub(crate) model: Option<Comparison>,
     pub(crate) ledger: Option<Ledger>,
     /// What the registry has spent on the last command or wake entry.
     pub(crate) last_cost: Cost,
-    pub(crate) pauses: EarlyPauses,
+    /// The abstentions of all checks but those of the present ledger.
+    pub(crate) tally: Tally,
+    flow: Option<Flow>,
+    turns: Option<Turns>,
     measure: Option<Measure>,
     twin: Option<Box<Twin>>,
     store: MemoryStore,
@@ -86,23 +92,22 @@ pub(crate) fn apply(registry: &mut Registry, entry: &Context, command: Command) 
     registry.apply(&entry, command)
 }
 
-fn open(store: &MemoryStore, limits: &Limits) -> (Registry, EarlyPauses) {
+fn open(store: &MemoryStore, limits: &Limits) -> Registry {
     let mut registry = Registry::with_store(store.clone(), 0, limits.clone());
     registry.open(Path::new("state")).expect("a registry opens its own checkpoint");
-    let pauses = EarlyPauses::observe(&mut registry);
-    (registry, pauses)
+    registry
 }
 
 impl Checked {
     pub(crate) fn new(limits: &Limits) -> Checked {
         let store = MemoryStore::new();
         let last = Context::new(EntryId::new(1, 1), 0);
-        let (registry, pauses) = open(&store, limits);
         Checked {
-            registry,
-            pauses,
+            registry: open(&store, limits),
             last,
-            model: None,
+            tally: Tally::default(),
+            flow: None,
+            turns: None,
             ledger: None,
             last_cost: Cost::default(),
             measure: None,
@@ -112,26 +117,31 @@ impl Checked {
         }
     }
 
-    /// Creates a registry with the model, the ledger and the twin that `setup` asks for.
+    /// Creates a registry with the checks that `setup` asks for.
     pub(crate) fn for_setup(setup: &Setup, measure: Option<Measure>) -> Checked {
         let mut checked = Checked::new(&setup.limits);
-        let compare =
-            || Comparison::new(setup.catalog.clone(), setup.limits.clone(), &mut checked.registry);
+        checked.tally.offer(Subject::Twin, setup.twin.is_some().into());
         Checked {
             measure,
-            model: setup.has_model.then(compare),
+            // A large run has too many tasks to list them at each poll.
+            flow: (setup.scope != Scope::Large).then(Flow::default),
+            turns: Some(Turns::default()),
             ledger: setup.has_ledger.then(Ledger::default),
             twin: setup.twin.map(|variant| Twin::new(variant, setup).into()),
             ..checked
         }
     }
 
+    /// The opportunities and the abstentions of all checks so far.
+    pub(crate) fn tally(&self) -> Tally {
+        let mut sum = self.tally.clone();
+        self.ledger.iter().for_each(|ledger| sum.add(&ledger.tally.0));
+        sum
+    }
+
     /// Replaces the registry by one that has only what is in the store.
     fn reopen(&mut self) {
-        (self.registry, self.pauses) = open(&self.store, &self.limits);
-        if let Some(model) = &mut self.model {
-            model.continue_with(&mut self.registry);
-        }
+        self.registry = open(&self.store, &self.limits);
     }
 
     pub(crate) fn next_entry(&self, timestamp_ms: u64) -> Context {
@@ -156,11 +166,14 @@ impl Checked {
         if let Some(ledger) = &mut self.ledger {
             ledger.before_command(&self.registry, command)?;
         }
+        let flow = self.flow.as_mut();
+        let queues = flow.map(|it| it.before_command(&self.registry, entry.timestamp_ms, command));
+        let queues = queues.transpose()?.unwrap_or_default();
 
         let transitions = self.registry.activity().transitions;
         let reply = self.measured(|registry| apply(registry, &entry, decode(&encode(command))));
-        if let Some(model) = &mut self.model {
-            model.follow(&self.registry, &entry, Some((command, &reply)))?;
+        if let Some(flow) = &mut self.flow {
+            flow.after_command(&self.registry, &queues, command, &reply)?;
         }
         if self.registry.is_paused() {
             self.check_stands_still(transitions, &reply)?;
@@ -187,8 +200,9 @@ impl Checked {
             ledger.after_command(&self.registry, &self.last, command, &reply)?;
         }
         if let Some(twin) = &mut self.twin
-            && twin.apply(self.last.clone(), command, &reply, &self.pauses)?.is_break()
+            && twin.apply(self.last.clone(), command, &reply)?.is_break()
         {
+            self.tally.abstain(Excuse::JobOutOfBudget, 1);
             self.twin = None;
         }
         if matches!(reply, Reply::Deferred(_)) && needs_answer_now(command) {
@@ -226,8 +240,8 @@ impl Checked {
         self.measured(|registry| registry.wake(&entry));
         assert_eq!(self.registry.interrupted_work(), None, "all work that begins also ends");
         self.last = entry;
-        if let Some(model) = &mut self.model {
-            model.follow(&self.registry, &self.last, None)?;
+        if let Some(turns) = &mut self.turns {
+            turns.after_wake(&self.registry, self.last.timestamp_ms)?;
         }
         if let Some(ledger) = &mut self.ledger {
             ledger.after_wake(&self.registry, &self.last)?;
@@ -235,9 +249,6 @@ impl Checked {
         if let Some(twin) = &mut self.twin {
             twin.checked.wake(self.last.clone())?;
         }
-        self.twin.take_if(|twin| {
-            twin.has_paused_elsewhere(&self.pauses) || twin.has_run_out_of_budget(&self.registry)
-        });
         Ok(())
     }
 
@@ -261,33 +272,53 @@ impl Checked {
     }
 
     /// Applies wake entries until no work can proceed, and checks the reasons for that.
-    pub(crate) fn settle(&mut self, mut now_ms: u64) -> Result<(), Violation> {
-        let max_transitions = self.registry.activity().transitions + MAX_TRANSITIONS_TO_SETTLE;
-        for _ in 0..MAX_ENTRIES_TO_SETTLE {
-            let horizon_ms = now_ms + self.limits.retry_pause_ms;
-            let Some(at_ms) = self.registry.wake_at_ms().filter(|at_ms| *at_ms <= horizon_ms)
-            else {
-                if let Some(ledger) = &mut self.ledger {
-                    ledger.check_at_rest(&self.registry, &self.last)?;
-                }
-                break;
-            };
-            now_ms = at_ms.max(now_ms + 1);
-            self.wake(self.next_entry(now_ms))?;
-            if self.has_run_away() || self.registry.activity().transitions > max_transitions {
-                break;
-            }
+    pub(crate) fn settle(&mut self, now_ms: u64) -> Result<(), Violation> {
+        // Any work may depend on a suspended machine.
+        if self.registry.is_paused() || !self.registry.suspended_machines().is_empty() {
+            self.resume_everything()?;
+        }
+        self.tally.offer(Subject::Rest, 1);
+        if !self.work_off_backlog(now_ms)? {
+            self.tally.abstain(Excuse::StillBusy, 1);
+            return Ok(());
+        }
+        if let Some(ledger) = &mut self.ledger {
+            ledger.check_at_rest(&self.registry, &self.last)?;
         }
         let Some(twin) = &mut self.twin else { return Ok(()) };
-        twin.disturb(&self.registry)?;
+        twin.disturb(&self.registry, &mut self.tally)?;
         // Any command makes waiting work try again, which takes a turn of the scheduler. The twin may have had
         // commands of its own, so both get an invalid one to keep their turns in step.
         self.apply(self.last.clone(), &Command::Transact(Vec::new())).map(drop)
     }
 
-    /// Machines can breed or loop without end. More of the same would only take time.
-    pub(crate) fn has_run_away(&self) -> bool {
-        self.registry.instances() > 200 || self.registry.activity().transitions > 5_000
+    /// Returns whether the registry has come to rest. Machines can loop or breed without end, so
+    /// after a while this purges each instance that still moves, as an operator would.
+    fn work_off_backlog(&mut self, mut now_ms: u64) -> Result<bool, Violation> {
+        let max_transitions = self.registry.activity().transitions + MAX_TRANSITIONS_TO_SETTLE;
+        for _ in 0..MAX_ENTRIES_TO_SETTLE {
+            let horizon_ms = now_ms + self.limits.retry_pause_ms;
+            let Some(at_ms) = self.registry.wake_at_ms().filter(|at_ms| *at_ms <= horizon_ms)
+            else {
+                return Ok(true);
+            };
+            now_ms = at_ms.max(now_ms + 1);
+            let is_loop = self.registry.activity().transitions > max_transitions;
+            let before = is_loop.then(|| revisions(&self.registry));
+            self.wake(self.next_entry(now_ms))?;
+            let Some(before) = before else { continue };
+            for (machine, id, _) in revisions(&self.registry).difference(&before) {
+                let (machine, id) = ((*machine).to_owned(), id.clone());
+                self.send(&Command::Purge {
+                    machine,
+                    id,
+                    force: true,
+                    skip_undo: true,
+                    etag: None,
+                })?;
+            }
+        }
+        Ok(false)
     }
 
     /// Removes the causes of waiting that an operator can remove, and settles.
@@ -381,9 +412,6 @@ impl Checked {
     pub(crate) fn audit(&mut self) -> Result<(), Violation> {
         if let Some(problem) = self.registry.audit().into_iter().next() {
             return Err(Violation::safety(RECOUNT, problem));
-        }
-        if let Some(model) = &self.model {
-            model.audit(&self.registry)?;
         }
         if let Some(ledger) = &mut self.ledger {
             ledger.check_all(&self.registry)?;
@@ -554,6 +582,18 @@ impl Checked {
         let what = format!("queued jobs: {:?}", self.registry.queued_jobs());
         Err(Violation::liveness("an empty cluster comes to rest", what))
     }
+}
+
+/// The machine, the id and the revision of each instance.
+fn revisions(view: &View) -> BTreeSet<(&'static str, String, u64)> {
+    let rows = |machine| {
+        let rows = crate::all_pages(|cursor| {
+            let page = view.list(machine, &Filter::default(), 1_000, cursor).ok()?;
+            Some((page.instances, page.cursor))
+        });
+        rows.into_iter().map(move |it| (machine, it.id, it.revision))
+    };
+    MACHINES.into_iter().flat_map(rows).collect()
 }
 
 /// The machine and the id that a step of a transaction names.

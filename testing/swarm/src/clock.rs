@@ -72,8 +72,11 @@ fn active_machines(view: &View) -> impl Iterator<Item = &'static str> {
 }
 
 fn running_tasks(view: &View, machine: &'static str) -> Vec<(&'static str, Task)> {
-    let page = view.list_tasks(machine, None, Some(TaskStatus::Running), 100, None);
-    page.into_iter().flat_map(|it| it.tasks).map(|task| (machine, task)).collect()
+    let tasks = crate::all_pages(|cursor| {
+        let page = view.list_tasks(machine, None, Some(TaskStatus::Running), 1_000, cursor).ok()?;
+        Some((page.tasks, page.cursor))
+    });
+    tasks.into_iter().map(|task| (machine, task)).collect()
 }
 
 /// The earliest deadline of the instances that can fire their timers and have none overdue.

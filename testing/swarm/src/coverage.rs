@@ -14,7 +14,6 @@ use strum::VariantArray;
 use crate::commands::{Kind, Subject};
 use crate::edits::Edit;
 use crate::ledger::{Case, Counter, Ledger};
-use crate::model::{self, Comparison};
 
 /// How often each edit must be accepted, and each case of a deployment be met.
 const MIN_OCCURRENCES: u64 = 10;
@@ -155,8 +154,6 @@ pub struct Coverage {
     accepted_kinds: BTreeSet<Kind>,
     checked: BTreeMap<Counter, u64>,
     cases: BTreeMap<Case, u64>,
-    /// The counters of the model that were hit.
-    modelled: BTreeSet<&'static str>,
     /// The edits that `apply` has accepted without a break or a warning.
     edits: BTreeMap<Edit, u64>,
 }
@@ -199,15 +196,10 @@ impl Coverage {
         }
     }
 
-    pub(crate) fn count_model(&mut self, model: &Comparison) {
-        self.modelled.extend(model.counters().keys());
-    }
-
-    /// Returns the counters of the model and of the ledger that no run has hit.
+    /// Returns the counters of the ledger that no run has hit.
     pub fn missing_counters(&self) -> Vec<&'static str> {
-        let of_model = model::coverage::COUNTERS.iter().filter(|it| !self.modelled.contains(*it));
-        let of_ledger = Counter::VARIANTS.iter().filter(|it| !self.checked.contains_key(it));
-        of_model.copied().chain(of_ledger.map(Into::into)).collect()
+        let missing = Counter::VARIANTS.iter().filter(|it| !self.checked.contains_key(it));
+        missing.map(Into::into).collect()
     }
 
     /// Describes how often the ledger has checked each kind of work.
@@ -221,7 +213,7 @@ impl Coverage {
     }
 
     /// Describes each pair that was never hit, each kind of command that was never accepted, each kind of
-    /// work that the ledger or the model has never checked, and each rare edit or case of a deployment.
+    /// work that the ledger has never checked, and each rare edit or case of a deployment.
     pub fn gaps(&self) -> Vec<String> {
         let missing = self.missing_counters().into_iter();
         let mut gaps: Vec<_> = missing.map(|it| format!("no run has hit {it:?}")).collect();

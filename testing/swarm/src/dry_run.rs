@@ -4,13 +4,18 @@ use std::collections::BTreeMap;
 
 use quorate_api::bulk::BulkKind;
 use quorate_api::deployment::{Deployment, DeploymentResult};
+use quorate_api::history::HistoryKind;
+use quorate_api::instance::Instance;
+use quorate_api::relations::InvocationStatus;
 use quorate_machine::{
     BulkJob, Command, DefineOutcome, Defined, Registry, RejectionCode, Reply, View,
 };
 use quorate_replica::state_machine::{Context, StateMachine};
 use quorate_sim::check::Violation;
 
+use crate::abstentions::{Excuse, Subject, Tally};
 use crate::definitions::MACHINES;
+use crate::definitions::data::MAX_FAN_OUT;
 use crate::ledger::{Case, Ledger};
 use crate::twin::instances;
 
@@ -58,13 +63,12 @@ impl Applied<'_> {
                 defined.outcome == DefineOutcome::New
             }
             (_, Reply::Job(job)) => {
-                if !job.is_running() {
-                    let planned = BulkJob { id: job.id, ..self.plan_job(job.started_ms)? };
-                    let is_equal = without_sizes(&planned) == without_sizes(job);
-                    ensure!(is_equal, EXACT, "the job differs: {job:?}, not {planned:?}");
-                    if !job.groups.is_empty() {
-                        ledger.count_case(Case::DryRunCompared);
-                    }
+                let planned = BulkJob { id: job.id, ..self.plan_first_step(job.started_ms)? };
+                let is_equal = without_sizes(&planned) == without_sizes(job);
+                ensure!(is_equal, EXACT, "the job differs: {job:?}, not {planned:?}");
+                if !job.groups.is_empty() {
+                    self.check_open_items(job, &mut ledger.tally)?;
+                    ledger.count_case(Case::DryRunCompared);
                 }
                 job.counts.changed + job.counts.deferred > 0
                     || !is_at_rest
@@ -101,16 +105,42 @@ impl Applied<'_> {
         Ok(())
     }
 
-    /// Takes all steps of the dry run of the command.
-    fn plan_job(&self, now_ms: u64) -> Result<BulkJob, Violation> {
-        let mut earlier = None;
-        loop {
-            match self.before.dry_run(self.command, self.entry.actor.as_deref(), now_ms, earlier) {
-                Ok(Reply::Job(job)) if job.is_running() => earlier = Some(*job),
-                Ok(Reply::Job(job)) => return Ok(*job),
-                other => return Err(Violation::safety(EXACT, format!("it is refused: {other:?}"))),
-            }
+    /// The command takes the first step of its job. Other entries can come before the later ones.
+    fn plan_first_step(&self, now_ms: u64) -> Result<BulkJob, Violation> {
+        match self.before.dry_run(self.command, self.entry.actor.as_deref(), now_ms, None) {
+            Ok(Reply::Job(job)) => Ok(*job),
+            other => Err(Violation::safety(EXACT, format!("it is refused: {other:?}"))),
         }
+    }
+
+    /// Compares the items that a migration has kept and started with those that its instances list.
+    fn check_open_items(&self, job: &BulkJob, tally: &mut Tally) -> Result<(), Violation> {
+        let has_migrated = |it: &Instance| {
+            self.before.instance(&it.machine, &it.id).is_ok_and(|old| old.version != it.version)
+        };
+        let migrated: Vec<_> = instances(self.after, &job.machine).filter(has_migrated).collect();
+        tally.offer(Subject::MigrationCounts, job.counts.changed);
+        let has_moved_on = |it: &Instance| {
+            let page = self.after.history(&it.machine, &it.id, Some(it.revision), 1);
+            let records = page.expect("a history keeps its last revision").records;
+            !records.iter().any(|it| matches!(it.kind, HistoryKind::Migrated { .. }))
+        };
+        let runs: Vec<_> = migrated
+            .iter()
+            .flat_map(|it| &it.invocations)
+            .filter(|it| it.status == InvocationStatus::Running && !it.spawned)
+            .collect();
+        let open: u64 = runs.iter().map(|it| u64::from(it.total - it.completed - it.failed)).sum();
+        // A run lists no items until a wake entry has evaluated its `forEach`.
+        let unlisted = MAX_FAN_OUT * runs.iter().filter(|it| it.total == 0).count() as u64;
+        let counted = job.groups.iter().map(|it| it.items.kept + it.items.started).sum();
+        ensure!(
+            (open..=open + unlisted).contains(&counted)
+                || tally.excuses(Excuse::MovedOn, migrated.iter().any(has_moved_on)),
+            "a migration counts the items that are open",
+            "it has counted others: {job:?} for {runs:?}"
+        );
+        Ok(())
     }
 
     fn check_unchanged(mut self) -> Result<(), Violation> {

@@ -13,12 +13,14 @@
 //! | [`commands`] | draws commands that suit the present state |
 //! | [`coverage`] | counts each kind of command against each situation of its instance |
 //! | `checked` | a registry that checks the invariants as it applies entries |
-//! | `model` | predicts each reply and each change, in the runs whose features it knows |
 //! | `ledger` | checks what users want, whatever the rules are: no work is lost, repeated or stuck |
-//! | `census` | compares the counts and lists of states and regions with a scan |
+//! | `flow` | checks the limits, the order and the fairness of task queues |
+//! | `turns` | checks that machines share the background work |
+//! | `census` | compares counts, lists and histories with a scan |
 //! | `clock` | checks the commands of the test clock |
 //! | `dry_run` | compares deployments and bulk jobs with their dry runs |
 //! | `twin` | a second registry, which differs in a way that must not change any result |
+//! | [`abstentions`] | counts and limits how often a check cannot decide |
 //! | [`run`] | runs a seed on one registry, without Raft |
 //! | [`shrink`] | makes a failing run small enough to read |
 //! | [`cluster`] | runs the same generator and checks in the simulator |
@@ -36,6 +38,7 @@ macro_rules! ensure {
     };
 }
 
+pub mod abstentions;
 mod census;
 mod checked;
 mod clock;
@@ -45,11 +48,12 @@ pub mod coverage;
 pub mod definitions;
 mod dry_run;
 mod edits;
+mod flow;
 mod ledger;
-mod model;
 pub mod run;
 pub mod setup;
 pub mod shrink;
+mod turns;
 mod twin;
 
 use quorate_sim::rng::Rng;

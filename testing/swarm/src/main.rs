@@ -23,12 +23,6 @@ struct Args {
     /// Use large definitions and data for all seeds, not only for every hundredth
     #[arg(long)]
     large: bool,
-    /// Keep all seeds within what the reference model knows, not only the even ones
-    #[arg(long, conflicts_with_all = ["large", "edits"])]
-    modelled: bool,
-    /// Check only the properties, and leave out the comparison with the reference model
-    #[arg(long)]
-    no_model: bool,
     /// Run only the seeds that edit their definitions, which is every fourth
     #[arg(long, conflicts_with = "large")]
     edits: bool,
@@ -38,21 +32,6 @@ struct Args {
     /// Fail unless each kind of command has met each situation, and has been accepted
     #[arg(long)]
     require_coverage: bool,
-}
-
-impl Args {
-    fn setup(&self, seed: u64) -> Setup {
-        let scope = if self.large {
-            Scope::Large
-        } else if self.modelled {
-            Scope::Modelled
-        } else {
-            Scope::of(seed)
-        };
-        let mut setup = Setup::draw(seed, scope);
-        setup.has_model &= !self.no_model;
-        setup
-    }
 }
 
 fn measure(work: &mut dyn FnMut()) -> Cost {
@@ -72,7 +51,8 @@ fn main() -> ExitCode {
             seed += 1;
             continue;
         }
-        if let Err(failure) = runner.run(seed, args.setup(seed)) {
+        let scope = if args.large { Scope::Large } else { Scope::of(seed) };
+        if let Err(failure) = runner.run(seed, Setup::draw(seed, scope)) {
             has_failed = true;
             println!("seed {seed} failed after {:.1?}: {}", started.elapsed(), failure.signature());
             println!("    at {}", failure.last_step());
@@ -87,7 +67,7 @@ fn main() -> ExitCode {
         seed += 1;
     }
 
-    let Runner { coverage, max_cost, .. } = runner;
+    let Runner { coverage, abstentions, max_cost, .. } = runner;
     println!("seeds {} to {} in {:.1?}", args.from, seed.saturating_sub(1), started.elapsed());
     println!("{} commands, of which {} were accepted", coverage.commands, coverage.accepted);
     println!("{} of {} pairs of command and situation", coverage.pairs_hit(), Coverage::PAIRS);
@@ -98,7 +78,11 @@ fn main() -> ExitCode {
     );
     println!("the ledger has checked {}", coverage.describe_ledger());
     println!("deployments have covered {}", coverage.describe_deployments());
-    let gaps = if args.require_coverage { coverage.gaps() } else { Vec::new() };
+    println!("{abstentions}");
+    let mut gaps = abstentions.excesses();
+    if args.require_coverage {
+        gaps.extend(coverage.gaps());
+    }
     gaps.iter().for_each(|gap| println!("{gap}"));
     if has_failed || !gaps.is_empty() {
         return ExitCode::FAILURE;

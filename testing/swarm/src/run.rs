@@ -10,11 +10,11 @@ use quorate_sim::check::Violation;
 use quorate_sim::rng::Rng;
 use quorate_sim::world::format;
 
+use crate::abstentions::Abstentions;
 use crate::checked::Checked;
 use crate::commands::{Clients, Intent, PRINCIPALS, Subject};
 use crate::coverage::Coverage;
 use crate::definitions::MACHINES;
-use crate::model::Comparison;
 use crate::pick;
 use crate::setup::{Scope, Setup};
 
@@ -50,9 +50,9 @@ pub(crate) enum Action {
     /// What a node does when an operator names an entry whose background work panics.
     Suspend(&'static str),
     Audit,
-    /// Wake entries until the registry is at rest.
+    /// Ends all suspensions and loops, and applies wake entries until the registry is at rest.
     Settle,
-    /// Removes the quota and all suspensions, and settles.
+    /// Removes the quota, and settles.
     Recover,
     DeleteEverything,
 }
@@ -94,6 +94,8 @@ const NO_PANIC: &str = "the registry does not panic";
 pub struct Runner {
     /// What the runs have covered.
     pub coverage: Coverage,
+    /// How often their checks could not decide.
+    pub abstentions: Abstentions,
     /// The highest costs of any command or wake entry.
     pub max_cost: Cost,
     measure: Measure,
@@ -120,11 +122,14 @@ impl Run<'_> {
         }
     }
 
+    /// Machines can breed or loop without end. Further commands would only take time.
     fn has_run_away(&self) -> bool {
         let registry = &self.checked.registry;
-        let max_bytes = if self.setup.scope == Scope::Large { 200 << 20 } else { 1 << 20 };
-        self.checked.model.as_ref().is_some_and(Comparison::has_run_away)
-            || self.checked.has_run_away()
+        let (max_instances, max_bytes) =
+            if self.setup.scope == Scope::Large { (200, 200 << 20) } else { (50, 1 << 20) };
+        registry.instances() > max_instances
+            || registry.queued_jobs().iter().any(|(_, len)| *len > 2 * max_instances)
+            || registry.activity().transitions > 2_000
             || registry.storage_usage().used_bytes > max_bytes
     }
 }
@@ -134,6 +139,7 @@ impl Runner {
     pub fn new(measure: Measure) -> Runner {
         Runner {
             coverage: Coverage::default(),
+            abstentions: Abstentions::default(),
             max_cost: Cost::default(),
             measure,
             transcript: None,
@@ -150,9 +156,9 @@ impl Runner {
         let len = pick(
             rng,
             match (setup.scope, setup.team) {
-                (Scope::Small, None) => &[1_000, 4_000],
-                // Edits and comparisons with the model take longer than many commands.
-                (Scope::Small, Some(_)) | (Scope::Modelled, _) => &[500, 1_000],
+                (Scope::Steady | Scope::Small, None) => &[1_000, 4_000],
+                // Edits take longer than many commands.
+                (Scope::Steady | Scope::Small, Some(_)) => &[500, 1_000],
                 (Scope::Large, _) => &[200, 400],
             },
         );
@@ -176,7 +182,7 @@ impl Runner {
                 } else {
                     draw_action(&mut run, rng)
                 };
-                if matches!(action, Action::Restore) && !setup.is_modelled() {
+                if matches!(action, Action::Restore) {
                     time_ms -= pick(rng, &[0, 1_000, 3_600_000]);
                 }
                 take(&mut run, Step { time_ms, action })?;
@@ -186,7 +192,7 @@ impl Runner {
                 }
             }
             take(&mut run, Step { time_ms, action: Action::Audit })?;
-            if !run.has_run_away() && setup.scope != Scope::Large {
+            if setup.scope != Scope::Large {
                 take(&mut run, Step { time_ms, action: Action::Recover })?;
                 take(&mut run, Step { time_ms, action: Action::Audit })?;
             }
@@ -234,31 +240,19 @@ impl Runner {
             Action::Restart => checked.restart()?,
             Action::Restore => {
                 checked.restore();
-                if !run.setup.is_modelled() {
-                    checked.pause_at(step.time_ms)?;
-                }
+                checked.pause_at(step.time_ms)?;
             }
             Action::Suspend(work) => checked.suspend(work),
             Action::Audit => checked.audit()?,
             Action::Settle => checked.settle(time_ms)?,
-            Action::Recover => {
-                self.end_model(checked);
-                checked.recover()?;
-            }
+            Action::Recover => checked.recover()?,
             Action::DeleteEverything => {
-                self.end_model(checked);
+                self.abstentions.add_run(&checked.tally().0);
                 checked.ledger.iter().for_each(|ledger| self.coverage.count_ledger(ledger));
                 checked.delete_everything()?;
             }
         }
         Ok(())
-    }
-
-    /// Ends the comparison with the model, which does not know the commands that wind a run down.
-    fn end_model(&mut self, checked: &mut Checked) {
-        if let Some(model) = checked.model.take() {
-            self.coverage.count_model(&model);
-        }
     }
 
     fn send(
@@ -308,17 +302,14 @@ impl Runner {
 }
 
 fn draw_action(run: &mut Run<'_>, rng: &mut Rng) -> Action {
-    let is_modelled = run.setup.is_modelled();
     match rng.below(4_000) {
         0 => Action::Restore,
         1..3 => Action::Restart,
         3..20 => Action::Audit,
         20..60 => Action::Checkpoint,
-        // The model knows no suspensions. Its runs begin more epochs instead, as elections do.
-        60..72 if is_modelled => Action::Restore,
         60..70 => Action::Suspend(pick(rng, &MACHINES)),
         70..72 => Action::Suspend(HOUSEKEEPING),
-        72..112 if run.setup.scope != Scope::Large => Action::Settle,
+        72..92 if run.setup.scope != Scope::Large => Action::Settle,
         _ => {
             let intent = run.clients.next_intent(run.setup, &run.checked.registry, rng);
             if rng.chance(200) { Action::GroupedCommand(intent) } else { Action::Command(intent) }

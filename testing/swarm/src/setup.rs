@@ -1,7 +1,6 @@
 //! What a seed chooses before its run starts.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
 
 use quorate_machine::Limits;
 use quorate_sim::rng::Rng;
@@ -10,7 +9,6 @@ use strum::VariantArray;
 use crate::commands::Kind;
 use crate::definitions::{self, MACHINES, Version};
 use crate::edits::{self, Team};
-use crate::model::Catalog;
 use crate::pick;
 use crate::twin::Variant;
 
@@ -45,29 +43,29 @@ pub(crate) enum Feature {
     StreamSettings,
     StructuredFields,
     Timers,
+    /// Definitions may do what the ledger cannot follow: ignore a message or a deferred event, or
+    /// change the key of a limit on the way into it.
+    Untraceable,
     /// The rarer forms of keys, such as a child without an `id`.
     Variants,
 }
 
-/// The features that the reference model does not know.
-const UNMODELLED: [Feature; 8] = [
-    Feature::FailingExpressions,
-    Feature::Loops,
-    Feature::MigrationRoutes,
-    Feature::OddRequests,
-    Feature::Roles,
-    Feature::StreamSettings,
-    Feature::StructuredFields,
-    Feature::Variants,
-];
+/// The features with which machines can keep a cluster busy for ever.
+const RESTLESS: [Feature; 4] =
+    [Feature::FailingExpressions, Feature::Loops, Feature::OddRequests, Feature::Variants];
+
+/// The chance that a run with a ledger has [`Feature::Untraceable`], which makes the ledger abstain.
+const UNTRACEABLE_PER_MILLE: u64 = 20;
 
 /// The features of which a run can have much more than usual. With an even mix, few commands cause work,
 /// and two pieces of work hardly ever meet.
-const FOCUSES: [&[Feature]; 9] = [
+const FOCUSES: [&[Feature]; 11] = [
     &[Feature::Messages, Feature::Deferral, Feature::StateLimits],
     &[Feature::StateLimits, Feature::Invocations, Feature::Timers],
     &[Feature::Invocations, Feature::FanOuts, Feature::Streams],
     &[Feature::Invocations, Feature::Children, Feature::FanOuts, Feature::Messages],
+    &[Feature::FlowControl, Feature::Invocations, Feature::FanOuts],
+    &[Feature::Timers, Feature::Nesting],
     &[Feature::Compensation, Feature::Invocations],
     &[Feature::Compensation, Feature::Children, Feature::Invocations],
     &[Feature::Regions, Feature::Invocations, Feature::Timers],
@@ -78,9 +76,10 @@ const FOCUSES: [&[Feature]; 9] = [
 /// What a run may draw.
 #[derive(Copy, Clone, PartialEq, Eq, Debug)]
 pub enum Scope {
-    /// Only the features and the commands that the reference model knows.
-    Modelled,
-    /// All of them, with a few states and a few bytes of data. Most faults need no more.
+    /// Nothing that loops without end, or that makes the cluster refuse writes. The simulator needs
+    /// that to check the history of its clients.
+    Steady,
+    /// All features and commands, with a few states and a few bytes of data. Most faults need no more.
     Small,
     /// Nesting, lists and contexts approach their limits, to test the bounds on one log entry.
     Large,
@@ -89,13 +88,7 @@ pub enum Scope {
 impl Scope {
     /// The scope in which `quorate-swarm` runs `seed` by default. A large run is slow.
     pub fn of(seed: u64) -> Scope {
-        if seed % 100 == 1 && seed > 1 {
-            Scope::Large
-        } else if seed.is_multiple_of(2) {
-            Scope::Modelled
-        } else {
-            Scope::Small
-        }
+        if seed % 100 == 1 && seed > 1 { Scope::Large } else { Scope::Small }
     }
 }
 
@@ -104,10 +97,6 @@ impl Scope {
 pub struct Setup {
     /// The versions that each machine can get, oldest first.
     pub machines: BTreeMap<&'static str, Vec<Version>>,
-    /// Whether the run is compared with the reference model. Switching this off changes no command,
-    /// but can make the run longer.
-    pub has_model: bool,
-    pub(crate) catalog: Catalog,
     pub(crate) scope: Scope,
     features: BTreeSet<Feature>,
     /// The features of which it has much more than usual.
@@ -124,6 +113,8 @@ pub struct Setup {
     pub(crate) has_test_clock: bool,
     /// How a second registry differs that must have the same results.
     pub(crate) twin: Option<Variant>,
+    /// Whether it deploys many drawn versions, and migrates to them often.
+    has_many_versions: bool,
     /// Who edits the definitions during the run. Each machine then has only its first version here.
     pub(crate) team: Option<Team>,
 }
@@ -137,12 +128,11 @@ impl Setup {
     /// Draws the setup of `seed`.
     pub fn draw(seed: u64, scope: Scope) -> Setup {
         let rng = &mut Rng::stream(seed, "setup");
-        let is_modelled = scope == Scope::Modelled;
         let team = (scope == Scope::Small && Setup::has_team(seed))
             .then(|| pick(rng, &[Team::Careful, Team::Careful, Team::Reckless]));
         // A run without a ledger has a short feed, overlapping jobs, and nested timers of one name.
         let has_ledger = match scope {
-            Scope::Modelled => rng.chance(500),
+            Scope::Steady => rng.chance(500),
             Scope::Small => team.is_some() || rng.chance(750),
             Scope::Large => false,
         };
@@ -150,22 +140,33 @@ impl Setup {
         let has_focus = scope != Scope::Large && (team.is_some() || rng.chance(600));
         let focus = if has_focus { pick(rng, &FOCUSES) } else { &[] };
         // Only a twin with the same definitions can follow their edits. The others also assume that
-        // time passes by itself, and would keep the model from seeing any migration.
-        let is_plain = team.is_none() && !has_test_clock && !is_modelled;
+        // time passes by itself.
+        let is_plain = team.is_none() && !has_test_clock;
         let variants = if is_plain { Variant::VARIANTS } else { &[Variant::Restart] };
+        let twin = (scope == Scope::Small && rng.chance(250)).then(|| pick(rng, variants));
+        let mut features = draw_features(scope, focus, team, rng);
+        if has_ledger && !rng.chance(UNTRACEABLE_PER_MILLE) {
+            features.remove(&Feature::Untraceable);
+        }
+        // A budget ends a loop, and the twin's costs differ a little.
+        if twin.is_some_and(|it| !it.is_identical()) {
+            features.remove(&Feature::Loops);
+        }
         let mut setup = Setup {
             machines: BTreeMap::new(),
-            has_model: is_modelled,
-            catalog: Catalog::new(),
             scope,
-            features: draw_features(scope, focus, team, rng),
+            features,
             focus,
             limits: draw_limits(scope, rng),
             mix: Vec::new(),
-            seeks_work: has_focus || is_modelled,
+            seeks_work: has_focus || scope == Scope::Steady,
             has_ledger,
             has_test_clock,
-            twin: (scope != Scope::Large && rng.chance(250)).then(|| pick(rng, variants)),
+            has_many_versions: scope != Scope::Large
+                && team.is_none()
+                && twin.is_none_or(Variant::is_identical)
+                && rng.chance(300),
+            twin,
             team,
         };
         setup.draw_machines(rng);
@@ -180,19 +181,23 @@ impl Setup {
         self.features.contains(&feature)
     }
 
-    pub(crate) fn is_modelled(&self) -> bool {
-        self.scope == Scope::Modelled
+    pub(crate) fn is_steady(&self) -> bool {
+        self.scope == Scope::Steady
+    }
+
+    /// Whether its clients may send such commands.
+    pub(crate) fn allows(&self, kind: Kind) -> bool {
+        !(self.is_steady() && kind.stops_writes())
     }
 
     fn draw_machines(&mut self, rng: &mut Rng) {
-        let lens = match (self.team, self.scope) {
-            (Some(_), _) => [1, 1],
-            (None, Scope::Modelled) => [8, 3],
-            (None, Scope::Small | Scope::Large) => [3, 3],
+        let lens = match self.team {
+            Some(_) => [1, 1],
+            None if self.has_many_versions => [6, 2],
+            None => [3, 3],
         };
         for (machine, len) in MACHINES.into_iter().zip(lens) {
-            for (chart, version) in definitions::draw(self, machine, len, rng) {
-                self.catalog.insert(version.define.definitions[0].hash, Arc::new(chart));
+            for version in definitions::draw(self, machine, len, rng) {
                 let version = if self.team.is_some() { edits::prepare(&version) } else { version };
                 self.machines.entry(machine).or_default().push(version);
             }
@@ -211,8 +216,8 @@ fn draw_features(
     let mut features: BTreeSet<Feature> =
         Feature::VARIANTS.iter().copied().filter(|_| rng.chance(per_mille)).collect();
     features.extend(focus);
-    if scope == Scope::Modelled {
-        features.retain(|it| !UNMODELLED.contains(it));
+    if scope == Scope::Steady {
+        features.retain(|it| !RESTLESS.contains(it));
     }
     if team.is_some() {
         features.extend([Feature::Invocations, Feature::FanOuts]);
@@ -237,8 +242,8 @@ fn draw_mix(setup: &Setup, rng: &mut Rng) -> Vec<Kind> {
             mix.extend(vec![*kind; kind.weight() * pick(rng, &[1, 1, 3])]);
         }
     }
-    if setup.is_modelled() {
-        mix.retain(|kind| kind.is_modelled());
+    mix.retain(|kind| setup.allows(*kind));
+    if setup.has_many_versions {
         mix.extend(
             [Kind::Define, Kind::Migrate, Kind::Migrate, Kind::Force].repeat(mix.len() / 50),
         );
@@ -268,11 +273,8 @@ fn draw_limits(scope: Scope, rng: &mut Rng) -> Limits {
     if scope == Scope::Large {
         return usual;
     }
-    // The model can demand progress only of an entry with the usual budgets.
-    let len = if scope == Scope::Modelled { 6 } else { 3 };
-    let mut draw =
-        |tiny: usize, usual: usize| pick(rng, &[1, tiny, usual, usual, usual, usual][..len]);
-    let limits = Limits {
+    let mut draw = |tiny: usize, usual: usize| pick(rng, &[1, tiny, usual]);
+    Limits {
         max_definitions: usual.max_definitions,
         max_definitions_bytes: usual.max_definitions_bytes,
         max_principals: draw(2, usual.max_principals),
@@ -300,16 +302,5 @@ fn draw_limits(scope: Scope, rng: &mut Rng) -> Limits {
         max_evictions: draw(3, usual.max_evictions),
         sweep_budget: draw(1_000, usual.sweep_budget),
         skip_pointer_interval: draw(4, 32) as u64,
-    };
-    if scope == Scope::Small {
-        return limits;
-    }
-    // The model has no costs, so it cannot tell where a catch-up would stop.
-    Limits {
-        catch_up_budget: usual.catch_up_budget,
-        retry_pause_ms: usual.retry_pause_ms,
-        background_budget: draw(1_000, usual.background_budget),
-        max_timer_lag_ms: Some(1_000),
-        ..limits
     }
 }

@@ -12,8 +12,6 @@ use crate::setup::Setup;
 /// Shrinks a failure, and returns its limits, definitions, commands and replies as text.
 pub fn explain(failure: Failure, measure: Measure) -> String {
     let mut shrinker = Shrinker { runner: Runner::new(measure), failure };
-    // The model knows only the drawn charts, so their keys can be removed only without it.
-    shrinker.try_setup(|setup| setup.has_model = false);
     // Simpler definitions can make further steps unnecessary, and the other way round.
     loop {
         let size = shrinker.size();
@@ -78,10 +76,8 @@ impl Shrinker {
         let versions = self.failure.setup.machines[machine].clone();
         let needed =
             (1..versions.len()).find(|len| self.try_versions(machine, versions[..*len].to_vec()));
-        if !self.failure.setup.has_model {
-            (0..needed.unwrap_or(versions.len()))
-                .for_each(|version| self.remove_keys(machine, version, ""));
-        }
+        (0..needed.unwrap_or(versions.len()))
+            .for_each(|version| self.remove_keys(machine, version, ""));
     }
 
     /// Tries to remove each member of the value at `pointer` (RFC 6901), or else parts of it.

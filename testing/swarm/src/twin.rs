@@ -3,20 +3,20 @@
 
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
-use std::sync::{Arc, mpsc};
 
 use quorate_api::incident::WorkKind;
 use quorate_api::instance::Instance;
 use quorate_api::relations::InvocationStatus;
 use quorate_machine::{
-    Choice, Command, DefineCommand, Filter, Hash, Hazard, InstanceChoice, Limits, MigrateCommand,
-    Reason, Registry, Reply, StateObserver, View,
+    Command, DefineCommand, Filter, Hash, Hazard, Limits, MigrateCommand, Reason, Registry, Reply,
+    View,
 };
 use quorate_replica::state_machine::{Context, StateMachine};
 use quorate_sim::check::Violation;
 use serde_json::{Value, json};
 use strum::VariantArray;
 
+use crate::abstentions::{Excuse, Subject, Tally};
 use crate::checked::{Checked, catch_up};
 use crate::commands::Kind;
 use crate::definitions::{MACHINES, Version, for_each_table};
@@ -29,6 +29,9 @@ const EQUAL: &str = "equivalent runs have equal results";
 const LOOP_PAUSE_MS: u64 = 1_000;
 /// The number of timers in a row after which a loop is paused.
 const LOOP_LEN: u64 = 100;
+
+/// The most instances that one migration of the twin names, so that its condition stays valid.
+const MAX_MIGRATED: usize = 20;
 
 /// How the twin differs.
 #[derive(Copy, Clone, PartialEq, Eq, Debug, VariantArray)]
@@ -46,13 +49,13 @@ pub(crate) enum Variant {
 impl Variant {
     /// Removes what may tell the two registries apart: costs, sizes, and positions in the feed.
     pub(crate) fn restrict(self, setup: &mut Setup) {
-        if self == Variant::Restart {
+        if self.is_identical() {
             return;
         }
         // If a turn of the scheduler ran out of budget, it would end at another job in each registry.
-        // This budget is about the largest that keeps an entry within the bound on its cost.
+        // These runs have no loops, which bounds the cost of an entry instead.
         setup.limits =
-            Limits { retry_pause_ms: 0, background_budget: 600_000, ..Limits::default() };
+            Limits { retry_pause_ms: 0, background_budget: 1 << 30, ..Limits::default() };
         setup.mix.retain(|kind| {
             !matches!(
                 kind,
@@ -68,8 +71,8 @@ impl Variant {
         setup.machines.values_mut().for_each(|versions| versions.truncate(1));
     }
 
-    /// Whether clients may send migrations. The twin's versions would differ otherwise.
-    pub(crate) fn allows_migrations(self) -> bool {
+    /// Whether the twin has the same definitions and versions, and therefore the same costs.
+    pub(crate) fn is_identical(self) -> bool {
         self == Variant::Restart
     }
 
@@ -88,33 +91,6 @@ impl Variant {
             *invoke = text.parse().expect("it is still JSON");
             invoke["forEach"] = json!(1);
         }
-    }
-}
-
-/// Learns after how many steps a registry has paused a loop because of its cost.
-#[derive(Debug)]
-pub(crate) struct EarlyPauses(mpsc::Receiver<usize>);
-
-struct PauseSender(mpsc::Sender<usize>);
-
-impl StateObserver for PauseSender {
-    fn chosen(&self, choice: Choice<'_>) {
-        if let Choice::Instance(_, InstanceChoice::PauseEarly { steps }) = choice {
-            self.0.send(steps).expect("the receiver lives as long as the registry");
-        }
-    }
-}
-
-impl EarlyPauses {
-    pub(crate) fn observe(registry: &mut Registry) -> EarlyPauses {
-        let (sender, receiver) = mpsc::channel();
-        registry.observe_state(Arc::new(PauseSender(sender)));
-        EarlyPauses(receiver)
-    }
-
-    /// Returns the pauses since the last call.
-    fn take(&self) -> Vec<usize> {
-        self.0.try_iter().collect()
     }
 }
 
@@ -141,14 +117,13 @@ impl Twin {
         Twin { variant, checked: Checked::new(&setup.limits), definitions, has_skipped_undo: false }
     }
 
-    /// Applies a command to which the first registry, which has made `pauses`, has given the reply
-    /// `expected`. Breaks if the two can no longer be compared.
+    /// Applies a command to which the first registry has given the reply `expected`.
+    /// Breaks if the two can no longer be compared.
     pub(crate) fn apply(
         &mut self,
         entry: Context,
         command: &Command,
         expected: &Reply,
-        pauses: &EarlyPauses,
     ) -> Result<ControlFlow<()>, Violation> {
         let mut translated = command.clone();
         if let Command::Define(deployment) = &mut translated {
@@ -161,9 +136,6 @@ impl Twin {
         let reply = self.checked.apply(entry, &translated)?;
         self.has_skipped_undo |=
             matches!(reply, Reply::Committed(_) | Reply::Transacted(_)) && skips_undo(command);
-        if self.has_paused_elsewhere(pauses) {
-            return Ok(ControlFlow::Break(()));
-        }
         let is_equal = if self.variant == Variant::Restart {
             reply == *expected
         } else {
@@ -178,39 +150,15 @@ impl Twin {
         Ok(ControlFlow::Continue(()))
     }
 
-    /// Whether a loop has spent its budget up to a quarter sooner or later than in the first
-    /// registry, because costs differ a little. The two can then no longer be compared.
-    pub(crate) fn has_paused_elsewhere(&self, first: &EarlyPauses) -> bool {
-        let (own, other) = (self.checked.pauses.take(), first.take());
-        // A loop that is not paused early takes all its steps.
-        let steps =
-            |pauses: &[usize], index| pauses.get(index).map_or(LOOP_LEN, |it: &usize| *it as u64);
-        let difference = (0..own.len().max(other.len()))
-            .map(|index: usize| (steps(&own, index), steps(&other, index)))
-            .find(|(own, other)| own != other);
-        self.variant != Variant::Restart
-            && difference.is_some_and(|(own, other)| own.abs_diff(other) <= own.div_ceil(4))
-    }
-
-    /// Whether a loop may have used up the budget of the last wake entry. Costs differ a little, so
-    /// the registries may have stopped at different jobs, and can no longer be compared.
-    pub(crate) fn has_run_out_of_budget(&self, first: &Registry) -> bool {
-        let now_ms = self.checked.last.timestamp_ms;
-        // Beside callers, an entry has only a part of the budget.
-        let has_looped = first.feed_end().is_some_and(|end| u64::from(end.log.sub) >= LOOP_LEN / 4);
-        let has_work = |it: &Registry| it.wake_at_ms().is_some_and(|at_ms| at_ms <= now_ms);
-        self.variant != Variant::Restart
-            && has_looped
-            && (has_work(first) || has_work(&self.checked.registry))
-    }
-
-    /// Compares the registries, and then restarts or migrates the twin. Call this between two entries.
-    pub(crate) fn disturb(&mut self, first: &View) -> Result<(), Violation> {
+    /// Compares the registries, and then restarts or migrates the twin. Both must be at rest.
+    pub(crate) fn disturb(&mut self, first: &View, tally: &mut Tally) -> Result<(), Violation> {
         self.compare(first)?;
         match self.variant {
             Variant::List | Variant::ForEach => return Ok(()),
             Variant::Restart => return self.checked.restart(),
-            Variant::Migration => MACHINES.into_iter().try_for_each(|it| self.migrate(it))?,
+            Variant::Migration => {
+                MACHINES.into_iter().try_for_each(|it| self.migrate(it, tally))?
+            }
         }
         self.compare(first)
     }
@@ -235,13 +183,12 @@ impl Twin {
         Ok(())
     }
 
-    fn migrate(&mut self, machine: &str) -> Result<(), Violation> {
+    fn migrate(&mut self, machine: &str, tally: &mut Tally) -> Result<(), Violation> {
         let registry = &self.checked.registry;
         let entry = self.checked.last.clone();
         let Ok(latest) = registry.definition(machine, None) else { return Ok(()) };
-        let is_busy = registry.wake_at_ms().is_some_and(|at_ms| at_ms <= entry.timestamp_ms);
         // A migration is meant to try these steps again, which can succeed in the present context.
-        let would_retry = |instance: Instance| {
+        let would_retry = |instance: &Instance| {
             let states =
                 &latest.parse_configuration(&instance.state).expect("all versions are the same");
             let mut kinds = instance
@@ -268,29 +215,34 @@ impl Twin {
                 // A child can defer a cancellation that it does not know, which blocks its migration.
                 || instance.deferred.iter().any(|it| !latest.knows_event(&it.event))
         };
-        if is_busy
-            || registry.is_paused()
-            || !registry.suspended_machines().is_empty()
-            || instances(registry, machine).any(would_retry)
-        {
+        let selected = instances(registry, machine).filter(|it| !would_retry(it));
+        let ids: Vec<_> = selected.map(|it| it.id).take(MAX_MIGRATED).collect();
+        if ids.is_empty() {
             return Ok(());
         }
+        let condition = Some(format!("id in {}", json!(ids)));
         let mut source: Value = latest.canonical_json().parse().expect("it is JSON");
         source["version"] = json!(latest.version() + 1);
         let next = Version::compile(source, false).expect("only the version has changed");
         self.checked.apply(entry.clone(), &Command::Define(next.define))?;
-        let reply =
-            self.checked.apply(entry.clone(), &Command::Migrate(MigrateCommand::new(machine)))?;
-        let is_excused = |hazard: &Hazard| {
-            self.has_skipped_undo && matches!(hazard, Hazard::UndoUnproven { .. })
+        let command =
+            Command::Migrate(MigrateCommand { condition, ..MigrateCommand::new(machine) });
+        let reply = self.checked.apply(entry.clone(), &command)?;
+        tally.offer(Subject::TwinMigration, 1);
+        let Reply::Job(job) = reply else {
+            return Err(Violation::safety(EQUAL, format!("a migration is rejected: {reply:?}")));
         };
-        let is_refused = matches!(&reply, Reply::Job(it) if matches!(it.refusal(), Some((_, Reason::Hazard(hazard))) if !is_excused(hazard)));
-        ensure!(!is_refused, EQUAL, "an identical version is refused: {reply:?}");
-        // Further steps would take turns of the scheduler, which the first registry does not.
-        if let Reply::Job(job) = reply {
-            let cancel = Command::CancelJob { machine: machine.to_owned(), id: job.id };
-            self.checked.apply(entry.clone(), &cancel)?;
+        if let Some((_, Reason::Hazard(hazard))) = job.refusal() {
+            let is_unproven = matches!(**hazard, Hazard::UndoUnproven { .. });
+            ensure!(
+                tally.excuses(Excuse::UndoSkipped, is_unproven && self.has_skipped_undo),
+                EQUAL,
+                "an identical version is refused: {job:?}"
+            );
         }
+        // Further steps would take turns of the scheduler, which the first registry does not.
+        let cancel = Command::CancelJob { machine: machine.to_owned(), id: job.id };
+        self.checked.apply(entry.clone(), &cancel)?;
         // The deferred events are due again. A refused command offers them without a turn of the scheduler.
         let deferring: Vec<_> = instances(&self.checked.registry, machine)
             .filter(|it| !it.deferred.is_empty())
@@ -344,9 +296,10 @@ pub(crate) fn check_as_transaction(
     reply: &Reply,
 ) -> Result<(), Violation> {
     let Command::Propose(proposal) = command else { return Ok(()) };
+    let transacted = before.apply(entry, Command::Transact(vec![command.clone()]));
     // A malformed step makes the whole transaction malformed.
-    let Reply::Transacted(outcome) = before.apply(entry, Command::Transact(vec![command.clone()]))
-    else {
+    let Reply::Transacted(outcome) = transacted else {
+        ensure!(reply.rejection().is_some(), EQUAL, "transaction: {transacted:?}, not {reply:?}");
         return Ok(());
     };
     let observe = |view: &View| {

@@ -23,7 +23,7 @@ Exit codes:
   10  the code under test panicked
   11  safety violation
   12  liveness violation
-  13  incomplete coverage (with --require-coverage)";
+  13  a check abstained too often, or incomplete coverage (with --require-coverage)";
 
 /// Verify Quorate by simulation and model checking
 #[derive(Parser)]

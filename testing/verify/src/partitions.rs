@@ -58,7 +58,7 @@ impl Partition {
     /// The first violation.
     pub fn measure(self, seed: u64) -> Result<Option<u64>, Violation> {
         let mut world =
-            cluster::world(seed, Setup::draw(seed, Scope::Modelled), profile(seed), TraceMode::Off);
+            cluster::world(seed, Setup::draw(seed, Scope::Steady), profile(seed), TraceMode::Off);
         let mut rng = Rng::stream(seed, self.name());
         world.begin()?;
         world.advance_for(WARMUP_US + rng.below(SECOND_US))?;

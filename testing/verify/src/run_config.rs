@@ -30,12 +30,9 @@ pub struct RunConfig {
     /// Keep the state on disk, which half of the seeds do anyway
     #[arg(long)]
     pub on_disk: bool,
-    /// Draw all commands and all keys, and not only those that the reference model knows
+    /// Draw all commands and all keys, even those that loop or make the cluster refuse writes
     #[arg(long)]
     pub swarm: bool,
-    /// Check only the properties of declared machines, without the reference model
-    #[arg(long)]
-    pub no_model: bool,
     /// Number of initial nodes
     #[arg(long, value_parser = value_parser!(u64).range(1..=5))]
     pub nodes: Option<u64>,
@@ -90,13 +87,12 @@ impl RunConfig {
 
     /// What the generator of definitions and commands may draw.
     pub fn scope(&self) -> Scope {
-        if self.swarm { Scope::Small } else { Scope::Modelled }
+        if self.swarm { Scope::Small } else { Scope::Steady }
     }
 
     /// Builds the simulation, ready to run.
     pub fn world(&self, trace: TraceMode) -> World {
-        let mut setup = Setup::draw(self.seed, self.scope());
-        setup.has_model &= !self.no_model;
+        let setup = Setup::draw(self.seed, self.scope());
         let world =
             cluster::world(self.seed, setup, self.profile(), trace).with_self_test(self.self_test);
         match &self.only {
@@ -130,9 +126,6 @@ impl fmt::Display for RunConfig {
         }
         if self.swarm {
             f.write_str(" --swarm")?;
-        }
-        if self.no_model {
-            f.write_str(" --no-model")?;
         }
         let options = [
             ("nodes", self.nodes.map(|nodes| nodes.to_string())),

@@ -5,7 +5,6 @@
 use std::sync::Arc;
 
 use crate::blocked::{BlockHandle, Blocked, Status};
-use crate::choice::{Choice, RunChoice};
 use crate::instance::Apply;
 use crate::invocation::{RepairAction, cancel_spawned, drop_logged_runs};
 use crate::job::{Channel, Job};
@@ -49,7 +48,6 @@ fn attempt_job(
         Job::Deliver(message) => return deliver_message(apply, message, block),
         Job::ReportChild(report) => return report_child(apply, report, block),
         Job::Return(message, reason) => {
-            (apply.on_step)(Choice::Return(message.name(block.is_some())));
             return_message(apply, message, reason, block);
         }
         Job::AdvanceRun(key) => advance_run(apply, key, block),
@@ -82,11 +80,9 @@ fn erase_incidents(apply: &mut Apply<'_>, machine: &Arc<str>, id: Option<Arc<str
             continue;
         };
         if let Job::RepairItem(key) = job {
-            (apply.on_step)(Choice::Run(key.run.number, RunChoice::Erase(Some(key.index))));
             repair_item(apply, CaughtUp::DELETED.with(key), &RepairAction::Discard)
                 .expect("the run is closed");
         } else if let Job::AdvanceRun(key) = job {
-            (apply.on_step)(Choice::Run(key.number, RunChoice::Erase(None)));
             repair_run(apply, CaughtUp::DELETED.with(key), &RepairAction::Discard)
                 .expect("the run is closed");
         } else {

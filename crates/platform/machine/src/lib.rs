@@ -14,7 +14,6 @@
 //! | `limits`, `cost` | the limits on the state, and on the work of one log entry |
 //! | `topic` | what an entry has changed, for the requests that wait |
 //! | `storage` | the table, and the encoding of keys and records |
-//! | `choice` | scheduling decisions, reported to observers |
 //! | `error` | why commands and queries fail |
 //! | `test_clock` | a clock that only commands move |
 //! | `time_zone` | the replicated rules of time zones, for cron timers |
@@ -72,7 +71,6 @@ mod blocked;
 mod bulk;
 mod catalog;
 mod chart;
-mod choice;
 mod cost;
 mod deployment;
 mod error;
@@ -109,7 +107,6 @@ pub use append::CHECK_BUDGET;
 pub use bulk::{BulkAction, BulkCommand, BulkJob, BulkPosition};
 pub use catalog::{DefineOutcome, MAX_DEFINITION_BYTES};
 pub use chart::{Decision, EvalContext, Payload, StateChange, Trigger, fire};
-pub use choice::{BulkChoice, Choice, InstanceChoice, InstanceName, MessageName, RunChoice};
 pub use deployment::{CanonicalDefinition, DefineCommand, Defined, FileFinding, FindingSeverity};
 pub use error::{
     CheckError, FieldSource, Hazard, InstanceState, MAX_DATA_BYTES, MAX_MICROSTEPS, Mismatch,

@@ -10,7 +10,6 @@ use quorate_definition::message::{RejectedMessage, SEND_REJECTED_EVENT};
 use crate::blocked::{BlockHandle, Subject};
 use crate::catalog::Machine;
 use crate::chart::{Cause, Decision, Outgoing, Payload, Trigger, fire_event};
-use crate::choice::Choice;
 use crate::error::{Failure, Reason};
 use crate::instance::{Apply, Demand, ProposeCommand};
 use crate::invocation::{Decided, check_children_created, is_unhandled};
@@ -27,7 +26,6 @@ pub(crate) fn deliver_message(
     message: Box<Message>,
     block: Option<BlockHandle>,
 ) -> bool {
-    (apply.on_step)(Choice::Deliver(message.name(block.is_some())));
     let entry = apply.anonymous_entry().with_actor(message.actor());
     let result = apply
         .with_entry(&entry)

@@ -6,7 +6,6 @@ use quorate_api::incident::{self as api, IncidentAction, IncidentFilter, WorkKin
 use serde::{Deserialize, Serialize};
 
 use crate::blocked::{Blocked, Status};
-use crate::choice::Choice;
 use crate::cost::SEEK_COST;
 use crate::error::{CheckError, Failure, Reason, check_json, check_machine, malformed};
 use crate::executor::run_job;
@@ -164,7 +163,6 @@ fn repair_incident(
 ) -> Result<(), Failure> {
     let owner = &selected.subject.instance;
     let number = selected.block.number;
-    (apply.on_step)(Choice::Repair(number));
     // Catch up the instance first, because an overdue timer may cancel the failed work.
     let caught_up = catch_up(apply, &owner.machine, &owner.id)?;
     let Blocked { job, block, .. } =

@@ -16,7 +16,6 @@ use serde::{Deserialize, Serialize};
 
 use crate::blocked::{Blocked, Status};
 use crate::bulk::BulkJobs;
-use crate::choice::Choice;
 use crate::executor::run_job;
 use crate::instance::{Apply, Database, publish_notices};
 use crate::job::JobLane;
@@ -109,7 +108,6 @@ impl Scheduler {
                 return;
             }
             let budget = (apply.meter.budget() - apply.meter.spent()) / turns_left / all_due.len();
-            (apply.on_step)(Choice::Turn(&machine));
             let outer = apply.db.suspensions.begin_work(&machine);
             for due in all_due {
                 let meter = Meter::new(budget.max(1));

@@ -18,7 +18,7 @@ pub(super) const LIFECYCLE: &str = "lifecycle";
 const ONE_TRANSITION: &str = "a declared machine makes one transition per write";
 
 /// Whether `command` is for this machine, and not for a generated one.
-pub(crate) fn is_target_of(command: &Command) -> bool {
+pub(super) fn is_target_of(command: &Command) -> bool {
     matches!(command, Command::Create { machine, .. } if machine == LIFECYCLE)
         || matches!(command, Command::Propose(proposal) if proposal.machine == LIFECYCLE)
 }

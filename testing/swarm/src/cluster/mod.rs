@@ -2,21 +2,22 @@
 //!
 //! The nodes only record what they apply. A further registry, which no fault touches, applies each
 //! entry once with all checks, and is the state that the generator reads. Every node must give the
-//! same replies as that one, however often it has crashed, replayed its log or installed a snapshot.
+//! same replies and have the same feed as that one, however often it has crashed, replayed its log or installed a snapshot.
 //!
-//! In a modelled run, the clients also use the built-in machine `lifecycle`, whose history is checked
+//! In a steady run, the clients also use the built-in machine `lifecycle`, whose history is checked
 //! for linearizability. Other runs pause the cluster and fill its quota, which would reject those writes.
 
-pub(crate) mod lifecycle;
+mod lifecycle;
 mod node;
 mod statistics;
+mod text;
 
 use std::any::Any;
 use std::cell::OnceCell;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use quorate_machine::{Command, Registry, Trigger};
+use quorate_machine::Registry;
 use quorate_replica::state_machine::StateMachine;
 use quorate_sim::check::Violation;
 use quorate_sim::check::linearizable::history::History;
@@ -32,20 +33,17 @@ use quorate_sim::world::trace::TraceMode;
 use strum::VariantArray;
 
 use self::lifecycle::Lifecycle;
-use self::node::{Applied, Node, Outcome, Position, redact, suspend_if_named};
+use self::node::{Applied, Node, Outcome, Position, Reading, redact, suspend_if_named};
+use crate::abstentions::{self, Excuse, Tally};
 use crate::checked::{self, Checked, decode, encode};
 use crate::commands::{Clients, Kind, Subject};
 use crate::ledger::{Counter, Ledger};
-use crate::model::{coverage, text};
 use crate::setup::{Scope, Setup};
 
 /// What many runs in `scope` together must have done at least once.
 pub fn expected_counters(scope: Scope) -> Vec<&'static str> {
-    if scope == Scope::Modelled {
-        [&COUNTERS[..], coverage::COUNTERS].concat()
-    } else {
-        COUNTERS.into_iter().chain(Counter::VARIANTS.iter().map(Into::into)).collect()
-    }
+    let of_ledger = Counter::VARIANTS.iter().filter(|_| scope != Scope::Steady).map(Into::into);
+    COUNTERS.into_iter().chain(of_ledger).collect()
 }
 
 /// What every run does.
@@ -66,18 +64,21 @@ const ENTRIES_PER_AUDIT: usize = 100;
 
 /// Builds a simulation whose clients send the commands of the generator.
 pub fn world(seed: u64, mut setup: Setup, mut profile: Profile, trace: TraceMode) -> World {
-    if setup.has_ledger || !setup.is_modelled() {
+    if setup.has_ledger || !setup.is_steady() {
         profile.max_healing_us *= HEALING_FACTOR;
     }
     // The nodes are the twins here.
-
     setup.twin = None;
+    let mut reference = Checked::for_setup(&setup, None);
+    reference.tally.offer(abstentions::Subject::Ledger, setup.has_ledger.into());
     let swarm = Swarm {
-        reference: Checked::for_setup(&setup, None),
-        lifecycle: setup.is_modelled().then(Lifecycle::default),
+        reference,
+        lifecycle: setup.is_steady().then(Lifecycle::default),
         setup,
         clients: Clients::default(),
         results: BTreeMap::new(),
+        readings: BTreeMap::new(),
+        starting_jobs: BTreeSet::new(),
         final_check: OnceCell::new(),
     };
     World::with_profile(seed, profile, trace).with_extension(swarm)
@@ -90,20 +91,26 @@ struct Swarm {
     lifecycle: Option<Lifecycle>,
     reference: Checked,
     results: BTreeMap<Position, Outcome>,
+    readings: BTreeMap<Position, Reading>,
+    /// The clients that have sent a command which starts a job, and have had no reply yet.
+    starting_jobs: BTreeSet<ClientId>,
     /// It runs only once, because the simulator checks that all nodes have the same state.
-    final_check: OnceCell<Result<Option<Ledger>, Violation>>,
+    final_check: OnceCell<Result<(Option<Ledger>, Tally), Violation>>,
 }
 
 impl Swarm {
     /// Applies to the reference what a node has applied as the first.
     fn follow(&mut self, applied: &Applied) -> Result<(), Violation> {
         let entry = applied.entry.clone();
-        if !self.setup.is_modelled() {
+        if !self.setup.is_steady() {
             suspend_if_named(&mut self.reference.registry, &entry);
         }
         // The ledger follows one job at a time, and the nodes have not cancelled the earlier one.
-        if applied.command.as_ref().is_some_and(checked::starts_job) {
-            self.reference.ledger.take_if(|ledger| ledger.cancellation().is_some());
+        if applied.command.as_ref().is_some_and(checked::starts_job)
+            && let Some(ledger) = self.reference.ledger.take_if(|it| it.cancellation().is_some())
+        {
+            self.reference.tally.add(&ledger.tally.0);
+            self.reference.tally.abstain(Excuse::JobsOverlap, 1);
         }
         let mut reply = None;
         match &applied.command {
@@ -111,6 +118,9 @@ impl Swarm {
             None => self.reference.wake(entry)?,
         }
         self.results.insert(applied.position, Outcome::of(&self.reference.registry, reply));
+        let reading = Reading::at(&self.reference.registry, applied.position);
+        self.readings
+            .extend(reading.expect("no fault touches it").map(|it| (applied.position, it)));
         if self.results.len().is_multiple_of(ENTRIES_PER_AUDIT) {
             self.reference.audit()
         } else {
@@ -118,22 +128,46 @@ impl Swarm {
         }
     }
 
-    /// Returns the ledger as it is once the copy has come to rest.
-    fn check_copy_of(&self, node: &Node) -> Result<Option<Ledger>, Violation> {
+    fn check_reading(&self, applied: &Applied) -> Result<(), Violation> {
+        let failed =
+            |error| Violation::safety("an intact store answers queries", format!("{error}"));
+        let Some(found) = applied.reading.as_ref().map_err(failed)? else { return Ok(()) };
+        let expected = &self.readings[&applied.position];
+        ensure!(
+            found.feed == expected.feed,
+            "all nodes have the same feed",
+            "it differs: {:?}, not {:?}",
+            found.feed,
+            expected.feed
+        );
+        ensure!(
+            found.instances == expected.instances,
+            "all nodes list the same instances",
+            "they differ: {:?}, not {:?}",
+            found.instances,
+            expected.instances
+        );
+        Ok(())
+    }
+
+    /// Returns the ledger and the tally as they are once the copy has come to rest.
+    fn check_copy_of(&self, node: &Node) -> Result<(Option<Ledger>, Tally), Violation> {
         let mut copy = Checked::new(&self.setup.limits);
         let snapshot = checked::snapshot(&node.registry);
         copy.registry.restore(&mut &snapshot[..]).expect("it was just written");
         copy.last = self.reference.last.clone();
         copy.ledger.clone_from(&self.reference.ledger);
+        copy.tally.clone_from(&self.reference.tally);
         copy.settle(copy.last.timestamp_ms)?;
         copy.recover()?;
         copy.audit()?;
+        let tally = copy.tally();
         let ledger = copy.ledger.take();
         // A built-in machine cannot be dropped.
         if self.lifecycle.is_none() {
             copy.delete_everything()?;
         }
-        Ok(ledger)
+        Ok((ledger, tally))
     }
 }
 
@@ -154,7 +188,7 @@ impl Extension for Swarm {
     }
 
     fn formats(&self) -> Formats {
-        Formats { command: format_command, reply: |bytes| text::of_reply(&decode(bytes)) }
+        Formats { command: text::of_command, reply: text::of_reply }
     }
 
     fn add_client(&mut self, client: ClientId, rng: &mut Rng) {
@@ -184,13 +218,24 @@ impl Extension for Swarm {
         }
         let subject = Subject::read(view, intent.machine, &intent.id);
         let now_ms = self.reference.last.timestamp_ms;
-        let command = encode(&self.clients.command(&self.setup, view, now_ms, &intent, &subject));
+        let mut command = self.clients.command(&self.setup, view, now_ms, &intent, &subject);
+        // The ledger follows one job at a time.
+        if let Some(ledger) =
+            self.reference.ledger.as_ref().filter(|_| checked::starts_job(&command))
+        {
+            if let Some(cancellation) = ledger.cancellation() {
+                command = cancellation;
+            } else if !self.starting_jobs.is_empty() {
+                return None;
+            }
+        }
         // A node would never accept a larger one.
-        (command.len() < limits.max_pending_bytes / 2).then_some(command)
+        Some(encode(&command)).filter(|it| it.len() < limits.max_pending_bytes / 2)
     }
 
     fn on_call(&mut self, client: ClientId, command: &Bytes, history: &mut History) {
         let command = decode(command);
+        self.starting_jobs.extend(checked::starts_job(&command).then_some(client));
         if let Some(lifecycle) =
             self.lifecycle.as_mut().filter(|_| lifecycle::is_target_of(&command))
         {
@@ -206,6 +251,7 @@ impl Extension for Swarm {
         history: &mut History,
     ) -> Result<(), Violation> {
         let command = decode(append.command.as_ref().expect("a reply has a command"));
+        self.starting_jobs.remove(&client);
         if let Some(lifecycle) =
             self.lifecycle.as_mut().filter(|_| lifecycle::is_target_of(&command))
         {
@@ -230,12 +276,9 @@ impl Extension for Swarm {
                 let rule = "a node behaves like a registry without faults";
                 return Err(Violation::safety(rule, format!("{applied:?}, not {expected:?}")));
             }
+            self.check_reading(&applied)?;
         }
-        let mut audits = node.audits.take().into_iter();
-        self.reference
-            .model
-            .iter()
-            .try_for_each(|model| audits.try_for_each(|it| model.check_audit(it)))
+        Ok(())
     }
 
     fn counters(&self) -> BTreeMap<&'static str, u64> {
@@ -245,17 +288,13 @@ impl Extension for Swarm {
             (TIMER_ENTRIES, (self.results.len() - commands) as u64),
             (TRANSITIONS, self.reference.registry.activity().transitions),
         ]);
-        counters.extend(self.reference.model.iter().flat_map(|it| it.counters().clone()));
-        let checked = self
-            .reference
-            .ledger
-            .iter()
-            .chain(self.final_check.get().into_iter().flatten().flatten());
-        counters.extend(
-            checked
-                .flat_map(|it| &it.counters)
-                .map(|(counter, count)| (<&str>::from(counter), *count)),
-        );
+        let (ledger, tally) = match self.final_check.get() {
+            Some(Ok((ledger, tally))) => (ledger, tally.clone()),
+            Some(Err(_)) | None => (&self.reference.ledger, self.reference.tally()),
+        };
+        let checked = ledger.iter().flat_map(|it| &it.counters);
+        counters.extend(checked.map(|(counter, count)| (<&str>::from(counter), *count)));
+        counters.extend(tally.0);
         counters
     }
 
@@ -279,20 +318,4 @@ impl Extension for Swarm {
 
 fn downcast(machine: &dyn ExtensionMachine) -> &Node {
     (machine as &dyn Any).downcast_ref().expect("`new_machine` created it")
-}
-
-fn format_command(bytes: &Bytes) -> String {
-    let command = decode::<Command>(bytes);
-    if let Command::Create { id, .. } = &command {
-        format!("create {id}")
-    } else if let Command::Propose(proposal) = &command {
-        let (Trigger::Event(trigger)
-        | Trigger::State(trigger)
-        | Trigger::Force { state: trigger, .. }) = &proposal.trigger;
-        format!("{trigger} {}", proposal.id)
-    } else if let Command::Define(_) = &command {
-        "define".into()
-    } else {
-        format!("{command:?}")
-    }
 }

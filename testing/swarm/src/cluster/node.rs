@@ -4,7 +4,11 @@ use std::cell::RefCell;
 use std::io;
 
 use bytes::Bytes;
-use quorate_machine::{Command, LogPosition, MAX_FEATURE_LEVEL, QueryError, Registry, Reply};
+use quorate_api::instance::InstanceSummary;
+use quorate_machine::{
+    Command, EventFilter, FeedEvent, Filter, LogPosition, MAX_FEATURE_LEVEL, QueryError, Registry,
+    Reply,
+};
 use quorate_raft::types::{EntryId, Index};
 use quorate_replica::state_machine::{Context, Files, OnDisk, Snapshot, StateMachine};
 use quorate_sim::rng::Rng;
@@ -13,11 +17,10 @@ use quorate_sim::workload::extension::ExtensionMachine;
 
 use crate::checked::{self, decode, encode};
 use crate::definitions::MACHINES;
-use crate::model::{Audit, Catalog};
 use crate::pick;
 use crate::setup::Setup;
 
-/// Wake entries are put off to the next multiple of this, unless the run is modelled. Other machines
+/// Wake entries are put off to the next multiple of this, unless the run is steady. Other machines
 /// can loop for ever, and would fill the log as fast as the cluster commits.
 const WAKE_PERIOD_MS: u64 = 200;
 
@@ -25,7 +28,8 @@ const WAKE_PERIOD_MS: u64 = 200;
 /// would otherwise fill the memory of the host.
 const MAX_STATE_BYTES: u64 = 1 << 20;
 
-const ENTRIES_PER_AUDIT: u64 = 24;
+/// All registries read their feed and their instances at each multiple of this index.
+const ENTRIES_PER_READING: u64 = 32;
 
 /// The index of an entry, and the number of a command within it.
 pub(super) type Position = (u64, usize);
@@ -50,6 +54,42 @@ impl Outcome {
     }
 }
 
+/// What a client reads from a registry. A reader must be able to continue on any node.
+#[derive(PartialEq, Debug)]
+pub(super) struct Reading {
+    pub(super) feed: Vec<FeedEvent>,
+    pub(super) instances: Vec<InstanceSummary>,
+}
+
+impl Reading {
+    /// Reads `registry`, if all registries do so at `position`.
+    pub(super) fn at(
+        registry: &Registry,
+        (index, number): Position,
+    ) -> Result<Option<Reading>, QueryError> {
+        let is_due = index.is_multiple_of(ENTRIES_PER_READING) && number == 0;
+        is_due.then(|| Reading::of(registry)).transpose()
+    }
+
+    fn of(registry: &Registry) -> Result<Reading, QueryError> {
+        let mut reading = Reading { feed: Vec::new(), instances: Vec::new() };
+        let all = &EventFilter::default();
+        if let Some((mut position, end)) = registry.feed_start(all).zip(registry.feed_end()) {
+            while position.log < end.log {
+                let page = registry.feed_after(position.log, all, usize::MAX)?;
+                position = page.through;
+                reading.feed.extend(page.events);
+            }
+        }
+        // This order comes from an index.
+        let by_age = Filter { order_by: Some("entered".into()), ..Filter::default() };
+        for machine in MACHINES.into_iter().filter(|it| registry.has_machine(it)) {
+            reading.instances.extend(registry.list(machine, &by_age, usize::MAX, None)?.instances);
+        }
+        Ok(reading)
+    }
+}
+
 #[derive(Debug)]
 pub(super) struct Applied {
     pub(super) position: Position,
@@ -57,38 +97,36 @@ pub(super) struct Applied {
     /// `None` for a wake entry.
     pub(super) command: Option<Command>,
     pub(super) outcome: Outcome,
+    pub(super) reading: Result<Option<Reading>, QueryError>,
 }
 
 #[derive(Debug)]
 pub(super) struct Node {
     pub(super) registry: Registry,
-    /// Set if the run is modelled.
-    catalog: Option<Catalog>,
+    is_steady: bool,
     position: Position,
-    /// The number of commands and wake entries since the start or the last restore.
-    entries: u64,
-    /// What it has applied and audited since the workload last asked. If the simulator has made a
+    /// Whether it has applied anything since the start or the last restore.
+    has_applied: bool,
+    /// What it has applied since the workload last asked. If the simulator has made a
     /// read fail, it stops the node without asking.
     pub(super) applied: RefCell<Vec<Applied>>,
-    pub(super) audits: RefCell<Vec<Result<Audit, QueryError>>>,
 }
 
 impl Node {
     pub(super) fn new(registry: Registry, setup: &Setup) -> Node {
         Node {
             registry,
-            catalog: setup.is_modelled().then(|| setup.catalog.clone()),
+            is_steady: setup.is_steady(),
             position: (0, 0),
-            entries: 0,
+            has_applied: false,
             applied: RefCell::default(),
-            audits: RefCell::default(),
         }
     }
 
     /// Returns the entry as the registry must see it. The simulated upgrades are those of the
     /// simulator's own state machine, and do not affect declared machines.
     fn begin(&mut self, entry: &Context) -> Context {
-        if self.catalog.is_none() {
+        if !self.is_steady {
             suspend_if_named(&mut self.registry, entry);
         }
         entry.clone().with_level(MAX_FEATURE_LEVEL)
@@ -99,30 +137,21 @@ impl Node {
         let index = entry.entry.index.0;
         self.position = (index, if index == last_index { last_number + 1 } else { 0 });
         let outcome = Outcome::of(&self.registry, reply);
-        self.applied.get_mut().push(Applied { position: self.position, entry, command, outcome });
-        self.entries += 1;
-        if self.entries.is_multiple_of(ENTRIES_PER_AUDIT) {
-            self.audit();
-        }
+        let (position, reading) = (self.position, Reading::at(&self.registry, self.position));
+        self.applied.get_mut().push(Applied { position, entry, command, outcome, reading });
+        self.has_applied = true;
     }
 
-    fn audit(&mut self) {
-        let audit = self.catalog.as_ref().map(|catalog| Audit::read(&self.registry, catalog));
-        self.audits.get_mut().extend(audit);
-    }
-
-    /// The first audit fills the caches from the old state, if that is whole. The second shows whether
-    /// any of them has survived.
+    /// Fills the caches from the old state, if that is whole. The next reading shows whether any of
+    /// them has survived.
     fn replace_state<T>(
         &mut self,
         replace: impl FnOnce(&mut Registry) -> io::Result<T>,
     ) -> io::Result<T> {
-        if std::mem::take(&mut self.entries) > 0 {
-            self.audit();
+        if std::mem::take(&mut self.has_applied) {
+            drop(Reading::of(&self.registry));
         }
-        let result = replace(&mut self.registry)?;
-        self.audit();
-        Ok(result)
+        replace(&mut self.registry)
     }
 }
 
@@ -168,11 +197,7 @@ impl ExtensionMachine for Node {
     fn wake_at_ms(&self) -> Option<u64> {
         let has_room = self.registry.storage_usage().used_bytes <= MAX_STATE_BYTES;
         let at_ms = self.registry.wake_at_ms().filter(|_| has_room)?;
-        Some(if self.catalog.is_some() {
-            at_ms
-        } else {
-            (at_ms + 1).next_multiple_of(WAKE_PERIOD_MS)
-        })
+        Some(if self.is_steady { at_ms } else { (at_ms + 1).next_multiple_of(WAKE_PERIOD_MS) })
     }
 
     fn wake(&mut self, entry: &Context) -> Vec<u64> {

@@ -14,14 +14,17 @@ pub(super) fn check(registry: &Registry) -> Result<(), Violation> {
     let revisions: u64 =
         all.expect("the machine is built in").instances.iter().map(|it| it.revision).sum();
     let edges = || statistics.edges.iter();
-    let is_balanced = statistics.states.iter().all(|it| {
-        let entered = edges().filter(|edge| edge.to == it.state);
-        let left = edges().filter(|edge| edge.from.as_ref() == Some(&it.state));
-        entered.map(|edge| edge.count).sum::<u64>()
-            == left.map(|edge| edge.count).sum::<u64>() + it.instances
-    });
+    let imbalance = |state: &String, instances: u64| {
+        let entered: u64 = edges().filter(|edge| edge.to == *state).map(|edge| edge.count).sum();
+        let left = edges().filter(|edge| edge.from.as_ref() == Some(state));
+        entered.abs_diff(left.map(|edge| edge.count).sum::<u64>() + instances)
+    };
+    // A dropped revision is missing in the state that it has left, and in the one that it has entered.
+    let is_balanced =
+        statistics.states.iter().map(|it| imbalance(&it.state, it.instances)).sum::<u64>()
+            <= 2 * statistics.dropped;
     let counted: u64 = edges().map(|edge| edge.count).sum();
-    if (is_balanced || statistics.dropped > 0) && counted + statistics.dropped == revisions {
+    if is_balanced && counted + statistics.dropped == revisions {
         return Ok(());
     }
     let what = format!("the instances have {revisions} revisions, but {statistics:?}");

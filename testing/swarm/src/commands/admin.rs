@@ -109,7 +109,7 @@ impl Draft<'_> {
 impl Draft<'_> {
     pub(super) fn configure(&mut self) -> Command {
         let per_mille = if self.setup.has_ledger { 0 } else { 300 };
-        if self.setup.is_modelled() {
+        if self.setup.is_steady() {
             let bytes = self.one_of(&[1, 2_000, SHORT_FEED_BYTES, SHORT_FEED_BYTES]);
             let feed_max_bytes = (!self.setup.has_ledger).then_some(bytes);
             return Command::Configure(StorageChange {
@@ -127,9 +127,6 @@ impl Draft<'_> {
     }
 
     pub(super) fn time_zones(&mut self) -> Command {
-        if self.setup.is_modelled() {
-            return Command::UpdateTimeZones(zones::time_zones("2026a", "Asia/Tokyo", 0));
-        }
         let release = self.one_of(&["2026a", "2026b", "2027a"]);
         let name = self.one_of(&["Europe/Berlin", "Europe/Berlin", "Asia/Tokyo"]);
         Command::UpdateTimeZones(zones::time_zones(release, name, self.one_of(&[0, 30, 3_600])))

@@ -37,11 +37,10 @@ impl Draft<'_> {
         Command::Define(deployment)
     }
 
-    /// A twin has other definitions and versions, so a check could have another result there. The
-    /// model knows what an incompatibility does at run time, but not which ones are refused.
+    /// A twin has other definitions and versions, so a check could have another result there.
     pub(super) fn must_force(&mut self) -> bool {
         self.setup.team != Some(Team::Careful)
-            && (self.setup.twin.is_some() || self.setup.is_modelled() || self.rng.chance(600))
+            && (self.setup.twin.is_some() || self.rng.chance(600))
     }
 
     fn next_version(&mut self, machine: &str) -> DefineCommand {
@@ -235,9 +234,7 @@ impl Draft<'_> {
             entered_ms,
             allow_overdue: self.rng.chance(500),
             skip_undo: self.skip_undo(),
-            streams: self
-                .maybe(if self.setup.is_modelled() { 0 } else { 400 }, Self::extents)
-                .unwrap_or_default(),
+            streams: self.maybe(400, Self::extents).unwrap_or_default(),
         };
         let context = self.maybe(700, Self::context);
         Command::creation(
@@ -283,7 +280,6 @@ impl Draft<'_> {
             Kind::Append,
             Kind::Complete,
         ]);
-        let any = if self.setup.is_modelled() && !any.is_modelled() { likely } else { any };
         let kind = self.one_of(&[likely, likely, Kind::ProposeEvent, any]);
         self.command(kind)
     }
@@ -296,14 +292,10 @@ impl Draft<'_> {
     }
 
     pub(super) fn bulk_proposal(&mut self) -> Command {
-        let trigger = if self.setup.is_modelled() {
-            Some(self.event()).filter(|it| !is_finish(it)).unwrap_or(Trigger::Event("next".into()))
-        } else {
-            match self.rng.below(6) {
-                0 => Trigger::State(self.state()),
-                1 => self.force(),
-                _ => self.event(),
-            }
+        let trigger = match self.rng.below(6) {
+            0 => Trigger::State(self.state()),
+            1 => self.force(),
+            _ => self.event(),
         };
         let data = self.odd(500, Self::data);
         let action = BulkAction::Propose { trigger, data, roles: self.roles() };

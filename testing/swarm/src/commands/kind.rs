@@ -132,28 +132,9 @@ impl Kind {
         }
     }
 
-    /// Whether the reference model knows such commands. It knows `Complete` only as a step.
-    pub(crate) fn is_modelled(self) -> bool {
-        !matches!(
-            self,
-            Kind::Drop
-                | Kind::ProposeState
-                | Kind::Signed
-                | Kind::ImportRecords
-                | Kind::Complete
-                | Kind::RetryWith
-                | Kind::PauseCluster
-                | Kind::AddPrincipal
-                | Kind::RevokePrincipal
-                | Kind::SetKey
-                | Kind::AccessBy
-                | Kind::UpdateTimeZones
-                | Kind::Watermark
-                | Kind::Resume
-                | Kind::SetBackupLocation
-                | Kind::StartClock
-                | Kind::StepClock
-        )
+    /// Whether such a command can make the cluster refuse the writes of other machines.
+    pub(crate) fn stops_writes(self) -> bool {
+        matches!(self, Kind::PauseCluster | Kind::Watermark | Kind::Resume | Kind::StartClock)
     }
 
     /// Applications send more commands than operators do.

@@ -32,7 +32,7 @@ use crate::setup::{Feature, Scope, Setup};
 /// The ids that clients choose. The others are left to children and messages.
 const CLIENT_IDS: &[&str] = IDS.split_at(5).0;
 
-/// The size to which a run without a ledger first limits its feed, so that it evicts events.
+/// The size to which a steady run without a ledger first limits its feed, so that it evicts events.
 const SHORT_FEED_BYTES: u64 = 6_000;
 
 /// How many leases of each machine the workers remember, including those that have ended.
@@ -201,7 +201,6 @@ impl Clients {
             intent.machine = previous.machine;
             intent.id = previous.id;
             if let Some(kind) = rng.pick(previous.kind.usual_successors())
-                && (kind.is_modelled() || !setup.is_modelled())
                 && rng.chance(600)
             {
                 intent.kind = *kind;
@@ -222,7 +221,7 @@ impl Clients {
         if matches!(intent.kind, Kind::Define | Kind::Migrate) && rng.chance(per_mille) {
             intent.aim_at_release(view, rng);
         }
-        if intent.kind == Kind::Migrate && setup.twin.is_some_and(|it| !it.allows_migrations()) {
+        if intent.kind == Kind::Migrate && setup.twin.is_some_and(|it| !it.is_identical()) {
             intent.kind = Kind::ProposeEvent;
         }
         intent.kind = needed_kind(setup, view, intent.machine, rng).unwrap_or(intent.kind);
@@ -271,7 +270,7 @@ fn needed_kind(setup: &Setup, view: &View, machine: &str, rng: &mut Rng) -> Opti
         Some(Kind::Resume)
     } else if view.time_zone_version().is_none() {
         Some(Kind::UpdateTimeZones)
-    } else if setup.is_modelled() && !setup.has_ledger && has_long_feed {
+    } else if setup.is_steady() && !setup.has_ledger && has_long_feed {
         Some(Kind::Configure)
     } else {
         (view.definition(machine, None).is_err() && rng.chance(500)).then_some(Kind::Define)

@@ -11,8 +11,9 @@ use super::Draft;
 use crate::definitions::chart::TASKS;
 use crate::definitions::data::DECLINED;
 use crate::definitions::generate::flow_limits;
-use crate::model::WORKERS;
 use crate::setup::Feature;
+
+const WORKERS: [&str; 2] = ["worker 0", "worker 1"];
 
 impl Draft<'_> {
     pub(super) fn task_command(&self, operation: Operation) -> Command {

@@ -1,11 +1,8 @@
-//! A definition as plain data, from which both its JSON and the model's behavior follow.
-//!
-//! The model never sees a parsed [`Definition`](quorate_machine::Definition), so a mistake in the
-//! parser shows as a difference too. States are named by their full paths.
+//! A definition as plain data, which the generator can edit and write as JSON. States are named by
+//! their full paths.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use quorate_machine::Hash;
 use quorate_machine::task::FlowLimits;
 use serde_json::{Map, Value, json};
 
@@ -163,10 +160,6 @@ pub(crate) struct Actions {
 }
 
 impl Actions {
-    pub(crate) fn is_empty(&self) -> bool {
-        self.assign.is_empty() && self.effects_table().is_null()
-    }
-
     fn assignment_tables(&self) -> Vec<Value> {
         self.assign.iter().map(|it| it.to_json()).collect()
     }
@@ -456,32 +449,6 @@ impl Chart {
         self.region_of(source).is_some() && kept.is_some_and(|it| self.region_of(it).is_none())
     }
 
-    /// Whether `leaf` is a final state directly below its region.
-    pub(crate) fn completes_region(&self, leaf: &str) -> bool {
-        self.states[leaf].is_final && self.region_of(leaf) == Some(parent(leaf))
-    }
-
-    /// The leaves of an instance in which all `paths` are active, with initial states for the rest.
-    /// `None` if a path does not exist, or excludes another.
-    pub(crate) fn leaves<'a>(&'a self, paths: &[&'a str]) -> Option<Vec<&'a str>> {
-        paths.iter().all(|it| self.has_state(it)).then_some(())?;
-        let descend = |from: &'a str| {
-            let inner = paths.iter().filter(|it| is_within(it, from)).max_by_key(|it| it.len());
-            self.initial_leaf(inner.unwrap_or(&from))
-        };
-        let leaves = match self.parallel_of(descend(ROOT)) {
-            Some(parallel) => self.children(parallel).map(descend).collect(),
-            None => vec![descend(ROOT)],
-        };
-        paths.iter().all(|path| leaves.iter().any(|it| is_within(it, path))).then_some(leaves)
-    }
-
-    /// The states below `kept` that a transition to `target` enters.
-    pub(crate) fn entered<'a>(&'a self, kept: &str, target: &'a str) -> BTreeSet<&'a str> {
-        let leaves = self.leaves(&[target]).expect("the target exists");
-        leaves.into_iter().flat_map(lineage).filter(|it| is_below(it, kept)).collect()
-    }
-
     /// The innermost state with a limit that `transition` enters, and that does not contain `source`.
     pub(crate) fn entered_limit<'a>(
         &'a self,
@@ -495,32 +462,6 @@ impl Chart {
     /// The states whose transitions and timers apply in `leaf`, innermost first.
     pub(crate) fn active<'a>(&self, leaf: &'a str) -> impl Iterator<Item = &'a str> + use<'a> {
         lineage(leaf).chain((!self.ends(leaf)).then_some(ROOT))
-    }
-
-    /// The handlers that `event` tries in `leaf`, in order, each with the state that declares it.
-    pub(crate) fn handlers<'a>(
-        &'a self,
-        leaf: &'a str,
-        event: &str,
-    ) -> Vec<(&'a str, &'a Handler)> {
-        let mut handlers = Vec::new();
-        for path in self.active(leaf) {
-            if let Some((sources, handler)) = &self.cancel
-                && event == CANCEL
-                && sources.iter().any(|source| source == path)
-            {
-                handlers.push((path, handler));
-            }
-            let on = &self.states[path].on;
-            let found = keys_of(event).filter_map(|key| on.get(key));
-            handlers.extend(found.map(|handler| (path, handler)));
-        }
-        handlers
-    }
-
-    /// Whether any state has a handler that matches `event`.
-    pub(crate) fn knows(&self, event: &str) -> bool {
-        keys_of(event).any(|key| self.has_key(key))
     }
 
     pub(crate) fn has_key(&self, key: &str) -> bool {
@@ -539,27 +480,6 @@ impl Chart {
     pub(crate) fn names_with_undo(&self) -> Vec<&'static str> {
         let names = self.invocations().filter(|it| it.has_undo).map(|it| it.name);
         names.collect::<BTreeSet<_>>().into_iter().collect()
-    }
-
-    /// All transitions, each with its source.
-    pub(crate) fn transitions(&self) -> impl Iterator<Item = (&str, &Transition)> {
-        self.states.iter().flat_map(move |(path, state)| {
-            let cancel = self
-                .cancel
-                .iter()
-                .filter(|(sources, _)| sources.contains(path))
-                .map(|(_, handler)| handler);
-            let of_events =
-                state.on.values().chain(cancel).filter_map(Handler::transitions).flatten();
-            let of_timers = state.timers.iter().flat_map(|timer| &timer.transitions);
-            let of_runs = state.invoke.iter().chain(&state.spawns).flat_map(Invoke::transitions);
-            let all = of_events
-                .chain(of_timers)
-                .chain(of_runs)
-                .chain(&state.always)
-                .chain(&state.on_done);
-            all.map(|transition| (path.as_str(), transition))
-        })
     }
 
     /// The tasks that an invocation runs, or names as its `undo`.
@@ -717,17 +637,6 @@ pub(crate) fn keys_of(event: &str) -> impl Iterator<Item = &str> {
 }
 
 impl State {
-    /// Whether it compensates the invocation with this name. `None` stands for an invocation of an
-    /// earlier version whose name another one has taken.
-    pub(crate) fn compensates(&self, name: Option<&str>) -> bool {
-        self.compensate.is_some_and(|it| match it {
-            Compensate::All => true,
-            Compensate::Only(first, second) => {
-                name.is_some_and(|it| it == first || Some(it) == second)
-            }
-        })
-    }
-
     /// The transitions of its events, timers and invocations.
     pub(crate) fn triggered_transitions(&mut self) -> impl Iterator<Item = &mut Transition> {
         let of_events = self.on.values_mut().flat_map(Handler::transitions_mut);
@@ -787,10 +696,6 @@ impl Transition {
 }
 
 impl Schedule {
-    pub(crate) fn repeats(self) -> bool {
-        matches!(self, Schedule::Every(_) | Schedule::EveryByPriority(_) | Schedule::Cron)
-    }
-
     fn text(self) -> String {
         match self {
             Schedule::Fixed(delay_ms) | Schedule::Every(delay_ms) => format!("{delay_ms}ms"),
@@ -802,36 +707,9 @@ impl Schedule {
             Schedule::Cron => "* * * * *".to_owned(),
         }
     }
-
-    /// When a timer of the instance `id` expires if it starts at `start_ms`. `None`: never.
-    pub(crate) fn deadline_ms(self, id: &str, context: &Context, start_ms: u64) -> Option<u64> {
-        let delay_ms = match self {
-            Schedule::Fixed(delay_ms) | Schedule::Every(delay_ms) => delay_ms,
-            Schedule::ByPriority(step_ms) | Schedule::EveryByPriority(step_ms) => {
-                (context[Field::Priority]? + 1) * step_ms
-            }
-            Schedule::Backoff => {
-                let tries = context[Field::Tries]?;
-                let ceiling_ms = (600_u64 << tries).min(2_000);
-                let attempt = (tries + 1).to_be_bytes();
-                let hash = Hash::of(&[&start_ms.to_be_bytes(), &attempt, id.as_bytes()]);
-                let jitters = (ceiling_ms / 2 + 1).cast_signed();
-                ceiling_ms - i64::from_be_bytes(hash.first()).rem_euclid(jitters).unsigned_abs()
-            }
-            Schedule::Due => return context[Field::Due],
-            Schedule::Cron => return zones::next_minute_ms(context, start_ms),
-        };
-        Some(start_ms + delay_ms)
-    }
 }
 
 impl Migration {
-    /// Translates the name of an invocation of the previous version. `None` if another takes it.
-    pub(crate) fn translate_name(&self, name: &'static str) -> Option<&'static str> {
-        let is_free = self.invocations.values().all(|new| *new != name);
-        self.invocations.get(name).copied().or(is_free.then_some(name))
-    }
-
     /// Translates a path of the previous version.
     pub(crate) fn translate(&self, path: &str) -> String {
         let found = self.states.iter().find(|(old, _)| is_within(path, old));

@@ -1,18 +1,15 @@
-//! The context that all generated machines share, and the guards and assignments on it. Each has a
-//! text for the definition, and an evaluation of its own for the model.
+//! The context that all generated machines share, and the guards and assignments on it.
 
 use std::ops::{Index, IndexMut};
 
-use quorate_machine::RejectionCode;
-use serde_json::{Map, Value, json};
+use serde_json::{Value, json};
 
-use super::IDS;
 use super::chart::{STREAM, state_name};
 
 /// A field of the context.
 #[derive(Copy, Clone, PartialEq, Eq, Debug)]
 pub(crate) enum Field {
-    /// A string, which the model represents by the number in it.
+    /// A string that ends in a number.
     Owner,
     /// At most [`MAX_TRIES`], so that it can be swapped with `Tries`.
     Priority,
@@ -43,58 +40,22 @@ pub(crate) const FIELDS: [Field; 8] = [
 pub(crate) const INHERITED: [Field; 4] =
     [Field::Owner, Field::Priority, Field::Trail, Field::Spent];
 pub(crate) const MAX_TRIES: u64 = 3;
+/// The most items of a `forEach`, which is the longest value of the field `list`.
+pub(crate) const MAX_FAN_OUT: u64 = 6;
 /// The one error code that guards ask for.
 pub(crate) const DECLINED: &str = "declined";
 const TRAIL_MODULUS: u64 = 1_000_003;
 const MAX_SPENT: u64 = 12;
 
-/// The most that a task or a child may have done.
-#[derive(Copy, Clone, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
-pub(crate) enum Effect {
-    #[default]
-    NotStarted,
-    Failed,
-    Unknown,
-    Completed,
-    /// A child has ended after it accepted its cancellation.
-    Cancelled,
-}
-
-impl Effect {
-    pub(crate) fn name(self) -> &'static str {
-        match self {
-            Effect::NotStarted => "not_started",
-            Effect::Failed => "failed",
-            Effect::Unknown => "unknown",
-            Effect::Completed => "completed",
-            Effect::Cancelled => "cancelled",
-        }
-    }
-}
-
-/// The id of the child with this input. Clients create only the first of these ids.
-pub(crate) fn child_id(input: u64) -> &'static str {
-    IDS[(input % 5) as usize + 4]
-}
-
-/// [`child_id`] as an expression.
+/// An expression for the id of the child with this input. Clients create only the first of these ids.
 pub(crate) fn child_id_text(input: &str) -> String {
     format!("string(({input}) % 5 + 5)")
 }
 
 /// The fields of payloads and of the items of streams. The `text` is for the journal and for large
-/// data, and the model ignores it.
+/// data.
 pub(crate) fn payload_declaration() -> Value {
     json!({ "value": { "type": "int" }, "text": { "type": "string", "default": "" } })
-}
-
-pub(crate) fn payload_text(value: u64) -> String {
-    json!({ "value": value }).to_string()
-}
-
-/// The `value` in a payload or an output.
-pub(crate) fn parse_payload(text: &str) -> Option<u64> {
-    serde_json::from_str::<Value>(text).ok()?["value"].as_u64()
 }
 
 impl Field {
@@ -119,13 +80,8 @@ impl Field {
         format!("ctx.{}", self.name())
     }
 
-    /// A value of the field as the key of a task.
-    pub(crate) fn as_key(self, value: Option<u64>) -> String {
-        value.map(|_| self.to_json(value).to_string().replace('"', "")).unwrap_or_default()
-    }
-
     /// A value of the field. As text, it is also a literal in an expression.
-    fn to_json(self, value: Option<u64>) -> Value {
+    pub(crate) fn to_json(self, value: Option<u64>) -> Value {
         match value {
             Some(number) if self == Field::Owner => json!(format!("owner {number}")),
             Some(_) | None => json!(value),
@@ -149,7 +105,7 @@ impl Context {
             "trail": { "type": "int", "default": 0 },
             "spent": { "type": "int", "default": 0, "max": MAX_SPENT },
             "text": { "type": "string", "default": "" },
-            "list": { "type": "list", "items": "int", "default": [1, 2], "maxLength": 6 },
+            "list": { "type": "list", "items": "int", "default": [1, 2], "maxLength": MAX_FAN_OUT },
         })
     }
 
@@ -159,47 +115,15 @@ impl Context {
         set.map(|field| (field.name(), field.to_json(self[field]))).collect()
     }
 
-    pub(crate) fn text(&self) -> String {
-        self.to_json().to_string()
-    }
-
-    pub(crate) fn from_json(json: &Map<String, Value>) -> Context {
-        Context(FIELDS.map(|field| {
-            let value = json.get(field.name())?;
-            value.as_u64().or_else(|| value.as_str()?.strip_prefix("owner ")?.parse().ok())
-        }))
-    }
-
-    /// The item at `position` in an `append`. It shows which context and which length it has read.
-    pub(crate) fn item(&self, position: u64) -> u64 {
-        let value = |field| self[field].unwrap_or(0);
-        value(Field::Trail) * 1_000 + value(Field::Length) * 10 + position
-    }
-
-    /// [`item`](Self::item) as an expression.
+    /// An expression for the item at `position` in an `append`.
     pub(crate) fn item_text(position: u64) -> String {
         let value = format!("ctx.trail * 1000 + {} * 10 + {position}", Field::Length.reference());
         format!("{{'value': {value}, 'text': ctx.text}}")
     }
 
-    /// What an instance passes on to one that it creates.
-    pub(crate) fn inherited(&self) -> Context {
-        Context(FIELDS.map(|field| self[field].filter(|_| INHERITED.contains(&field))))
-    }
-
-    /// [`inherited`](Self::inherited) as a table of expressions.
+    /// A table of expressions for what an instance passes on to one that it creates.
     pub(crate) fn inherited_json() -> Value {
         INHERITED.into_iter().map(|field| (field.name(), field.reference())).collect()
-    }
-
-    /// The context of a new instance, with the defaults of the fields that `text` omits.
-    pub(crate) fn of_creation(text: &str) -> Context {
-        let mut context = Context::from_json(&serde_json::from_str(text).expect("it is an object"));
-        for field in INHERITED.into_iter().chain([Field::Tries]) {
-            context[field].get_or_insert(0);
-        }
-        context[Field::Length] = Some(0);
-        context
     }
 }
 
@@ -231,7 +155,7 @@ pub(crate) enum Guard {
     PayloadAbove(u64),
     /// The same for the output of a task.
     OutputAbove(u64),
-    /// The error of a task has the code [`DECLINED`], for which the model's payload is 1.
+    /// The error of a task has the code [`DECLINED`].
     Declined,
 }
 
@@ -247,11 +171,6 @@ pub(crate) const CONDITIONS: [Guard; 7] = [
 ];
 
 impl Guard {
-    /// The one of the [`CONDITIONS`] with this text.
-    pub(crate) fn of_condition(text: &str) -> Guard {
-        CONDITIONS.into_iter().find(|it| it.text() == text).expect("clients send no others")
-    }
-
     pub(crate) fn text(self) -> String {
         match self {
             Guard::Equals(field, value) => {
@@ -263,25 +182,6 @@ impl Guard {
             Guard::PayloadAbove(bound) => format!("event.value > {bound}"),
             Guard::OutputAbove(bound) => format!("event.output.value > {bound}"),
             Guard::Declined => format!("event.error.code == '{DECLINED}'"),
-        }
-    }
-
-    pub(crate) fn fails(self, context: &Context) -> bool {
-        matches!(self, Guard::Below(field, _) if context[field].is_none())
-    }
-
-    pub(crate) fn holds(self, state: &str, context: &Context, payload: Option<u64>) -> bool {
-        match self {
-            Guard::In(number) => state.split([',', '.']).any(|it| it == state_name(number)),
-            Guard::Equals(field, value) => context[field] == Some(value),
-            Guard::Below(field, bound) => context[field].is_some_and(|value| value < bound),
-            Guard::TrailDivides(divisor) => {
-                context[Field::Trail].is_some_and(|trail| trail.is_multiple_of(divisor))
-            }
-            Guard::Declined => payload == Some(1),
-            Guard::PayloadAbove(bound) | Guard::OutputAbove(bound) => {
-                payload.is_some_and(|value| value > bound)
-            }
         }
     }
 }
@@ -301,7 +201,7 @@ pub(crate) enum Assignment {
     CopyOutput,
     /// Sets the priority to the number of completed items of a `forEach`.
     CopyCompleted,
-    /// Sets the trail to the milliseconds of a timer's deadline, which is the model's payload.
+    /// Sets the trail to the milliseconds of a timer's deadline.
     CopyScheduled,
     /// Adds one to [`Field::Spent`].
     Spend,
@@ -337,34 +237,5 @@ impl Assignment {
             Assignment::CopyScheduled => json!({ "trail": "event.scheduled.getMilliseconds()" }),
             Assignment::Spend => json!({ "spent": "ctx.spent + 1" }),
         }
-    }
-
-    pub(crate) fn apply(
-        self,
-        context: &mut Context,
-        payload: Option<u64>,
-    ) -> Result<(), RejectionCode> {
-        let old = *context;
-        match self {
-            Assignment::Mark(digit) => {
-                context[Field::Trail] =
-                    old[Field::Trail].map(|it| (it * 10 + digit) % TRAIL_MODULUS);
-            }
-            Assignment::CountTry => context[Field::Tries] = old[Field::Tries].map(|it| it + 1),
-            Assignment::Set(field, value) => context[field] = value,
-            Assignment::Swap => {
-                context[Field::Priority] = old[Field::Tries];
-                context[Field::Tries] = old[Field::Priority];
-            }
-            Assignment::CopyPayload | Assignment::CopyOutput | Assignment::CopyCompleted => {
-                context[Field::Priority] = payload
-            }
-            Assignment::CopyScheduled => context[Field::Trail] = payload.map(|it| it % 1_000),
-            Assignment::Spend => context[Field::Spent] = old[Field::Spent].map(|it| it + 1),
-        }
-        if context[Field::Tries] > Some(MAX_TRIES) || context[Field::Spent] > Some(MAX_SPENT) {
-            return Err(RejectionCode::InvariantViolated);
-        }
-        Ok(())
     }
 }

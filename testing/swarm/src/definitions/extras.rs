@@ -1,7 +1,4 @@
 //! Adds the keys that a [`Chart`] cannot express to its JSON.
-//!
-//! Annotations and short notations change no behavior, so the reference model can ignore them. A run
-//! with any other feature of this file has no model.
 
 use quorate_sim::rng::Rng;
 use serde_json::{Value, json};
@@ -29,11 +26,11 @@ pub(super) fn add_to(source: &mut Value, chart: &Chart, setup: &Setup, rng: &mut
     // The others expect the notation of a chart, so the short one comes last.
     let additions: [(Feature, Addition); 9] = [
         (Feature::FailingExpressions, add_failing_expressions),
-        (Feature::Loops, allow_loops),
         (Feature::MigrationRoutes, add_migration_route),
         (Feature::Roles, add_roles),
         (Feature::StreamSettings, vary_streams),
         (Feature::StructuredFields, add_structured_fields),
+        (Feature::Loops, allow_loops),
         (Feature::Variants, add_variants),
         (Feature::Annotations, annotate),
         (Feature::ShortNotations, shorten),
@@ -185,10 +182,10 @@ fn add_failing_expressions(source: &mut Value, _: &Chart, rng: &mut Rng) {
                 set(table, key, 100, number, rng);
             }
         }
-        for key in ["delay", "every"] {
-            if table.get("transitions").is_some() {
-                replace(table, key, 200, format!("{number} * 1000"), rng);
-            }
+        if table.get("transitions").is_some() {
+            // A timer without a delay could loop.
+            replace(table, "delay", 200, format!("{number} * 100 + 400"), rng);
+            replace(table, "every", 200, format!("{number} * 1000"), rng);
         }
         if table.get("onTimeout").is_some() {
             set(table, "timeout", 200, format!("{number} * 1000"), rng);
@@ -204,9 +201,12 @@ fn add_failing_expressions(source: &mut Value, _: &Chart, rng: &mut Rng) {
 /// Removes the bound on messages and invocations, and lets some timers be due immediately.
 fn allow_loops(source: &mut Value, chart: &Chart, rng: &mut Rng) {
     source["context"]["spent"]["max"] = Value::Null;
+    let has_renewal = source["context"].get("renewal").is_some();
     for_each_table(source, &mut |table| {
         if table.get("transitions").is_some() {
-            replace(table, "delay", 300, "ctx.priority * 1000", rng);
+            let delay = pick(rng, &["ctx.priority * 1000", "(ctx.priority - 2) * 1000"]);
+            replace(table, "delay", 300, delay, rng);
+            replace(table, "at", if has_renewal { 300 } else { 0 }, "ctx.renewal", rng);
         } else if is_invocation(table) && table["machine"].is_string() {
             table["name"] = json!(name_of(table));
             set(table, "machine", 100, chart.machine, rng);
@@ -236,10 +236,7 @@ fn add_structured_fields(source: &mut Value, _: &Chart, rng: &mut Rng) {
         json!({ "renewal": format!("{call}ctx.priority, {zone})") }),
     ];
     add_assignments(source, &tables, rng);
-    for_each_table(source, &mut |table| {
-        replace(table, "at", 300, "ctx.renewal", rng);
-        replace(table, "forEach", 300, "ctx.list", rng);
-    });
+    for_each_table(source, &mut |table| replace(table, "forEach", 300, "ctx.list", rng));
     as_list(&mut source["indexes"]).push(json!(pick(rng, &["ctx.text", "ctx.renewal"])));
 }
 

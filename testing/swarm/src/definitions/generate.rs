@@ -364,6 +364,9 @@ impl Generator<'_> {
         }
         self.draw_compensation(chart);
         regions::separate(chart, self.rng);
+        if !self.setup.has(Feature::Untraceable) {
+            keep_keys(chart);
+        }
         self.place_spawns(chart);
         let indexed = [Field::Owner, Field::Priority, Field::Account, Field::Tries];
         chart.indexes = indexed.into_iter().filter(|_| self.uses(Feature::Indexes, 700)).collect();
@@ -500,10 +503,19 @@ impl Generator<'_> {
         all
     }
 
+    /// Whether the handler for `key` may ignore its event. `None` stands for [`REJECTED`]. Unless a
+    /// run is untraceable, only the `log` events are ignored, and those are neither sent nor deferred.
+    fn may_ignore(&self, key: Option<&str>) -> bool {
+        self.setup.has(Feature::Untraceable) || key.is_some_and(|it| it.starts_with("log"))
+    }
+
     fn handler(&mut self, chart: &Chart, key: &str) -> Handler {
-        if self.rng.chance(60) {
+        if self.may_ignore(Some(key)) && self.rng.chance(60) {
             Handler::Ignore
-        } else if !key.ends_with('*') && self.rng.chance(self.defers_per_mille) {
+        } else if !key.ends_with('*')
+            && (key != "log" || self.setup.has(Feature::Untraceable))
+            && self.rng.chance(self.defers_per_mille)
+        {
             Handler::Defer
         } else {
             self.transition_handler(chart, Some(key))
@@ -513,7 +525,10 @@ impl Generator<'_> {
     /// A list of transitions, which may end in `"ignore"`.
     fn transition_handler(&mut self, chart: &Chart, key: Option<&str>) -> Handler {
         let transitions = self.transitions(chart, key);
-        if transitions.iter().all(|it| it.guard.is_some()) && self.rng.chance(400) {
+        if self.may_ignore(key)
+            && transitions.iter().all(|it| it.guard.is_some())
+            && self.rng.chance(400)
+        {
             Handler::TakeOrIgnore(transitions)
         } else {
             Handler::Take(transitions)
@@ -569,7 +584,7 @@ impl Generator<'_> {
             }
         }
         if self.rng.chance(self.sends_per_mille) {
-            let handler = if self.rng.chance(300) {
+            let handler = if self.may_ignore(None) && self.rng.chance(300) {
                 Handler::Ignore
             } else {
                 self.transition_handler(chart, None)
@@ -1002,6 +1017,18 @@ fn remove_namesakes(chart: &mut Chart) {
             state.on_done.clear();
         }
         chart.states.insert(path, state);
+    }
+}
+
+/// Removes the assignments with which an `always` could change the key of the limit that it waits for.
+/// The ledger could not tell in which queue the instance is.
+fn keep_keys(chart: &mut Chart) {
+    let keys: Vec<Field> = chart.states.values().filter_map(|it| it.limit?.per).collect();
+    for state in chart.states.values_mut() {
+        let always = state.always.iter_mut().map(|it| &mut it.actions);
+        for actions in always.chain([&mut state.entry, &mut state.exit]) {
+            actions.assign.retain(|it| it.fields().iter().all(|field| !keys.contains(field)));
+        }
     }
 }
 

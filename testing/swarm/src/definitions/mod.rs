@@ -2,9 +2,9 @@
 //!
 //! | Module | Contents |
 //! |---|---|
-//! | `chart`, `data`, `zones` | a definition as plain data, which the reference model interprets |
+//! | `chart`, `data`, `zones` | a definition as plain data |
 //! | `generate`, `regions` | draws a chart, and edits it from one version to the next |
-//! | `extras`, `large` | add to the JSON of a chart what the model ignores or does not know |
+//! | `extras`, `large` | add to the JSON of a chart what a chart cannot express |
 //! | `journal` | makes a definition record what the ledger needs to know |
 //!
 //! All machines share their names for events, tasks and fields, so any of them can invoke any
@@ -27,7 +27,6 @@ use serde_json::Value;
 
 use self::chart::Chart;
 use self::generate::Generator;
-use crate::model::proof;
 use crate::setup::{Scope, Setup};
 
 /// In ascending order. Most children belong to the second machine.
@@ -38,7 +37,10 @@ pub(crate) const ROLE: &str = "support";
 
 /// Parts of the errors that a drawn definition may have. It is then drawn again, which is simpler
 /// than avoiding them.
-const EXPECTED_ERRORS: [&str; 7] = [
+const EXPECTED_ERRORS: [&str; 10] = [
+    "may be neither kept nor undone",
+    "can run again before it is kept or undone",
+    "can be committed while it is partly undone",
     "never end",
     "has no fallback",
     "unreachable transition",
@@ -78,17 +80,17 @@ pub(crate) fn compile(
     checked.definition.ok_or(checked.errors)
 }
 
-/// Draws the first `len` versions of `machine`, each with its chart.
+/// Draws the first `len` versions of `machine`.
 ///
 /// # Panics
 ///
-/// If the parser refuses a definition for an unexpected reason, or disagrees with the model's proof.
+/// If the parser refuses a definition for an unexpected reason.
 pub(crate) fn draw(
     setup: &Setup,
     machine: &'static str,
     len: usize,
     rng: &mut Rng,
-) -> Vec<(Chart, Version)> {
+) -> Vec<Version> {
     let extras_rng = &mut Rng::new(rng.next_u64());
     let mut generator = Generator::new(setup, machine, rng);
     let mut versions: Vec<(Chart, Version)> = Vec::new();
@@ -102,17 +104,19 @@ pub(crate) fn draw(
             large::enlarge(&mut source, &chart);
         }
         extras::add_to(&mut source, &chart, setup, extras_rng);
-        let result = Version::compile(source.clone(), setup.has_ledger);
+        // Many draws are invalid, and the journal makes a definition much slower to check.
+        let draft = if setup.has_ledger { compile(&source, false).map(drop) } else { Ok(()) };
+        let result = draft.and_then(|()| Version::compile(source.clone(), setup.has_ledger));
         // An expected error can cause further ones.
         let errors = result.as_ref().err().map_or(&[][..], Vec::as_slice);
         let is_expected = |part: &&str| errors.iter().any(|error| error.message.contains(part));
         assert!(
-            EXPECTED_ERRORS.iter().any(is_expected) || errors.is_empty() == proof::holds(&chart),
+            EXPECTED_ERRORS.iter().any(is_expected) || errors.is_empty(),
             "a generated definition has the unexpected errors {errors:?}: {source}"
         );
         versions.extend(result.ok().map(|version| (chart, version)));
     }
-    versions
+    versions.into_iter().map(|(_, version)| version).collect()
 }
 
 pub(crate) fn machine_named(name: &str) -> &'static str {

@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use quorate_machine::TimeZones;
 
-use super::data::{Context, Field};
+use super::data::Field;
 
 const ZONES: u64 = 12;
 
@@ -47,11 +47,4 @@ fn tzif(lag_seconds: u64) -> Vec<u8> {
 /// The expression for the zone of an instance, which many transitions change.
 pub(crate) fn expression() -> String {
     format!("'Zone' + string({} % {ZONES})", Field::Trail.reference())
-}
-
-/// The first time after `after_ms` at which a minute begins in the zone of an instance.
-pub(crate) fn next_minute_ms(context: &Context, after_ms: u64) -> Option<u64> {
-    let lag_ms = 1_000 * lag_seconds(context[Field::Trail]? % ZONES);
-    let into_minute_ms = (after_ms + 60_000 - lag_ms) % 60_000;
-    Some(after_ms + 60_000 - into_minute_ms)
 }

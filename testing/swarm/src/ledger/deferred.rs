@@ -10,6 +10,7 @@ use quorate_machine::{BulkAction, BulkCommand, Command, Reply, Trigger};
 
 use super::feed::Record;
 use super::{Account, Address, Backlog, Check, Described, parse_address};
+use crate::abstentions::{Excuse, Subject, Tally};
 use crate::definitions::machine_named;
 
 const ONCE: &str = "each deferred event is released once and in order";
@@ -26,7 +27,13 @@ pub(super) struct DeferredEvents {
 #[derive(Clone, Debug, Default)]
 struct Count {
     len: u64,
-    is_excused: bool,
+    may_be_ignored: bool,
+    /// The most events that each instance may have, by its id. A deletion discards them.
+    held: BTreeMap<String, u64>,
+    /// The most that bulk jobs have added to each instance since `held` was read.
+    held_by_any: u64,
+    /// The most that deletions have discarded.
+    discarded: u64,
 }
 
 /// Whether an instance has more deferred events than its description lists.
@@ -39,37 +46,48 @@ impl DeferredEvents {
         self.open.entry((machine_named(machine), event.to_owned())).or_default()
     }
 
-    pub(super) fn note_reply(&mut self, command: &Command, reply: &Reply) {
-        match (command, reply) {
-            (Command::Propose(proposal), Reply::Deferred(it)) => {
-                self.count(&proposal.machine, &it.event).len += 1
-            }
+    pub(super) fn note_reply(&mut self, command: &Command, reply: &Reply, tally: &mut Tally) {
+        let (proposal, event) = match (command, reply) {
+            (Command::Propose(proposal), Reply::Deferred(it)) => (proposal.clone(), &it.event),
             (Command::Signed(signed), Reply::Deferred(it)) => {
-                self.count(&signed.parse().expect("it was accepted").proposal.machine, &it.event)
-                    .len += 1
+                (signed.parse().expect("it was accepted").proposal, &it.event)
             }
-            _ => {}
-        }
+            _ => return,
+        };
+        tally.offer(Subject::DeferredEvents, 1);
+        let count = self.count(&proposal.machine, event);
+        count.len += 1;
+        *count.held.entry(proposal.id).or_default() += 1;
     }
 
     /// Notes that a bulk job has deferred its event for more instances.
-    pub(super) fn note_job(&mut self, command: &Command, instances: u64) {
+    pub(super) fn note_job(&mut self, command: &Command, instances: u64, tally: &mut Tally) {
         if let Command::Bulk(BulkCommand { machine, action, .. }) = command
             && let BulkAction::Propose { trigger: Trigger::Event(event), .. } = action
         {
-            self.count(machine, event).len += instances;
+            tally.offer(Subject::DeferredEvents, instances);
+            let count = self.count(machine, event);
+            count.len += instances;
+            count.held_by_any += instances.min(1);
         }
     }
 
-    pub(super) fn release(&mut self, address: &Address, event: &str, record: &Record) -> Check {
+    pub(super) fn release(
+        &mut self,
+        address: &Address,
+        event: &str,
+        record: &Record,
+        tally: &mut Tally,
+    ) -> Check {
         let count = self.count(address.0, event);
         ensure!(count.len > 0, ONCE, "no such event is deferred: {address:?} has {record:?}");
         count.len -= 1;
-        if let Some(arrived_ms) = record.deferred_ms.filter(|_| !self.has_time_gone_back) {
+        if let Some(arrived_ms) = record.deferred_ms {
             let previous_ms =
                 self.released_ms.insert((address.clone(), event.to_owned()), arrived_ms);
             ensure!(
-                previous_ms <= Some(arrived_ms),
+                previous_ms <= Some(arrived_ms)
+                    || tally.excuses(Excuse::ArrivalTimeReset, self.has_time_gone_back),
                 ONCE,
                 "an event was overtaken: {address:?} has {record:?}"
             );
@@ -84,13 +102,15 @@ impl DeferredEvents {
 
     pub(super) fn note_state(&mut self, address: &Address, account: &Account) {
         for ((machine, event), count) in &mut self.open {
-            count.is_excused |= *machine == address.0 && account.may(&Handler::Ignore, event);
+            count.may_be_ignored |= *machine == address.0 && account.may(&Handler::Ignore, event);
         }
     }
 
     pub(super) fn note_deletion(&mut self, address: &Address) {
-        for ((machine, _), count) in &mut self.open {
-            count.is_excused |= *machine == address.0;
+        for (_, count) in self.open.iter_mut().filter(|((machine, _), _)| *machine == address.0) {
+            let held = count.held.get(&address.1).unwrap_or(&0) + count.held_by_any;
+            // An empty id stands for the whole machine.
+            count.discarded += if address.1.is_empty() { count.len } else { held };
         }
     }
 
@@ -100,36 +120,54 @@ impl DeferredEvents {
         accounts: &BTreeMap<Address, Account>,
         described: &Described,
         backlog: &Backlog,
+        tally: &mut Tally,
     ) -> Check {
         for ((machine, event), count) in &mut self.open {
             let instances = || described.values().filter(|it| it.machine == *machine);
-            if backlog.is_busy(machine) || instances().any(has_unlisted) {
+            // Each run ends at rest, so a busy machine only postpones the check.
+            if backlog.is_busy(machine)
+                || tally.excuses(Excuse::EventsUnlisted, instances().any(has_unlisted))
+            {
                 continue;
             }
             let is_own = |kind, owner: &str, name: &str| {
                 kind == WorkKind::DeferredEvent && owner == *machine && name == event
             };
-            let deferred = instances()
-                .flat_map(|it| &it.deferred)
-                .filter(|it| it.event == *event && parse_address(it.actor.as_deref()).is_none());
+            let deferred = instances().flat_map(|instance| {
+                let own = instance.deferred.iter().filter(|it| {
+                    it.event == *event && parse_address(it.actor.as_deref()).is_none()
+                });
+                own.map(|_| &instance.id)
+            });
             // An incident in a state is that of a parent's cancellation.
             let incidents = (backlog.incidents.iter())
                 .filter(|it| it.state.is_none() && is_own(it.kind, &it.machine, &it.name));
-            let waiting =
-                backlog.waiting.iter().filter(|it| is_own(it.kind, &it.machine, &it.name)).count();
-            let listed = (deferred.count() + incidents.count() + waiting) as u64;
+            let waits =
+                || backlog.waiting.iter().filter(|it| is_own(it.kind, &it.machine, &it.name));
+            let mut held = BTreeMap::new();
+            for id in deferred
+                .chain(incidents.map(|it| &it.instance))
+                .chain(waits().map(|it| &it.instance))
+            {
+                *held.entry(id.clone()).or_default() += 1;
+            }
+            let (listed, waiting) = (held.values().sum::<u64>(), waits().count() as u64);
             ensure!(
                 listed <= count.len,
                 ONCE,
                 "an event is listed too often: {listed} of {machine} {event} {count:?}"
             );
+            let missing = (count.len - listed).saturating_sub(count.discarded);
+            tally.abstain(Excuse::EventMayBeIgnored, missing);
             ensure!(
-                listed == count.len || count.is_excused,
+                missing == 0 || count.may_be_ignored,
                 ONCE,
                 "an event has vanished: {listed} of {machine} {event} {count:?}"
             );
-            count.len = listed;
-            count.is_excused &= waiting > 0
+            (count.len, count.held, count.held_by_any) = (listed, held, 0);
+            // Waiting work can outlive its instance.
+            count.discarded = count.discarded.min(waiting);
+            count.may_be_ignored &= waiting > 0
                 || accounts
                     .iter()
                     .any(|(address, it)| address.0 == *machine && it.may(&Handler::Ignore, event));

@@ -16,6 +16,7 @@ use quorate_machine::{
 
 use super::queues::ALWAYS;
 use super::{Account, Address, Case, Check, Counter, Ledger, address, skips_undo};
+use crate::abstentions::{Excuse, Subject};
 use crate::definitions::MACHINES;
 use crate::definitions::chart::STREAM;
 
@@ -116,8 +117,8 @@ impl Ledger {
                         self.follow_event(view, address, record, event, command)?
                     }
                     HistoryKind::TimedOut { timer, .. } => {
-                        let latest_ms = self.latest_ms;
-                        self.account(address).fire_timer(timer, record, latest_ms)?
+                        let (latest_ms, may_retry) = (self.latest_ms, self.is_repairing());
+                        self.account(address).fire_timer(timer, record, latest_ms, may_retry)?
                     }
                     HistoryKind::Deleted { purged, .. } => {
                         self.follow_deletion(view, address, record, *purged)?
@@ -162,14 +163,18 @@ impl Ledger {
         created: LogPosition,
     ) -> Check {
         let definition = view.definition(address.0, Some(record.version)).expect("it is in use");
-        let is_child = record.cause.as_ref().is_some_and(|it| it.kind == EventCauseKind::Parent);
+        let parent = record.cause.as_ref().filter(|it| it.kind == EventCauseKind::Parent);
+        if let Some(parent) = parent {
+            let cause = (super::address(&parent.machine, &parent.id), parent.revision);
+            *self.children_by_cause.entry(cause).or_default() += 1;
+        }
         let account = Account {
             created,
             states: definition.parse_configuration(state).expect("the states exist"),
             definition,
             revision: 0,
             journal: Default::default(),
-            parent: if is_child { self.check_new_child(view, address)? } else { None },
+            parent: if parent.is_some() { self.check_new_child(view, address)? } else { None },
             active: Vec::new(),
             spawned: Vec::new(),
             cancelled: Vec::new(),
@@ -212,12 +217,22 @@ impl Ledger {
                 self.count_left_out_fields(address, event, record);
                 (
                     Counter::MessageDelivered,
-                    self.messages.deliver(cause, address, &self.instances[address], event, record),
+                    self.messages.deliver(
+                        cause,
+                        address,
+                        &self.instances[address],
+                        event,
+                        record,
+                        &mut self.tally,
+                    ),
                 )
             }
             None if event == SEND_REJECTED_EVENT => {
                 self.check_rejection_fits(record)?;
-                (Counter::MessageRejected, self.messages.note_return(address, record))
+                (
+                    Counter::MessageRejected,
+                    self.messages.note_return(address, record, &mut self.tally),
+                )
             }
             None if event == ALWAYS => (Counter::Dequeued, Ok(())),
             None if event == UNDONE_EVENT => (Counter::RunUndone, Ok(())),
@@ -232,7 +247,10 @@ impl Ledger {
             None if record.deferred_ms.is_some()
                 || matches!(command, None | Some(Command::Repair(_))) =>
             {
-                (Counter::EventReleased, self.deferred.release(address, event, record))
+                (
+                    Counter::EventReleased,
+                    self.deferred.release(address, event, record, &mut self.tally),
+                )
             }
             None => return Ok(()),
         };
@@ -270,6 +288,9 @@ impl Ledger {
         // Forcing enters states without their assignments.
         let forced = forced.and_then(|paths| definition.parse_states(paths)).unwrap_or_default();
         let is_new = record.revision == 1 || account.is_final();
+        if let Some(first) = notes.entered.first().and_then(|path| definition.state(path)) {
+            account.check_reentry(record, first)?;
+        }
         let is_entered = |state: &StateId| {
             let is_below = |domain: Option<StateId>| {
                 domain.is_none_or(|it| it != *state && definition.is_within(*state, it))
@@ -303,7 +324,6 @@ impl Ledger {
             entered,
             commits,
         };
-        account.update_timers(&change);
         // A finished undo and the recorded outcome of spawned work try no `always`.
         let is_outcome = |event: &str| event.starts_with("(done ") || event.starts_with("(error ");
         let only_records =
@@ -311,6 +331,7 @@ impl Ledger {
         if !matches!(&record.kind, HistoryKind::Committed { event, .. } if only_records(event)) {
             account.is_placed = matches!(record.kind, HistoryKind::Forced { .. });
         }
+        self.update_timers(address, &change);
         self.update_slots(address, &change);
         let first_new = self.runs.len();
         self.follow_runs(view, address, &change)?;
@@ -320,6 +341,7 @@ impl Ledger {
         if is_final {
             self.note_child(address, |child| child.has_finished = true);
         }
+        self.tally.offer(Subject::Messages, notes.sent.len() as u64);
         for sent in notes.sent {
             self.messages.send(&self.instances, address, sent);
         }
@@ -393,10 +415,13 @@ impl Ledger {
         if let Some(cursor) = self.instances.get(address).and_then(|it| it.streams.cursor(STREAM)) {
             self.orphaned_cursors.insert(address.clone(), cursor);
         }
+        self.tally.offer(Subject::Deletions, 1);
         // A purge hides even the revisions that its own entry has found overdue.
         if is_purged && self.instances.get(address).is_some_and(|it| it.revision != record.revision)
         {
             self.messages.note_hidden_revisions(address);
+            let has_log = !self.instances[address].log.is_empty();
+            self.tally.abstain(Excuse::UndoLogHiddenByPurge, (has_log && !self.skips_undo).into());
         } else {
             self.check_log_may_be_deleted(view, address)?;
         }
@@ -414,7 +439,8 @@ impl Ledger {
             let is_erased = |owner: &Address| {
                 owner.0 == address.0 && (address.1.is_empty() || owner.1 == address.1)
             };
-            self.messages.excuse(|(sender, _, _)| is_erased(sender));
+            self.messages.erase(is_erased);
+            self.forget_abandoning(is_erased);
         }
         Ok(())
     }
@@ -433,6 +459,9 @@ impl Ledger {
         let page = view.incidents(address.0, &Default::default(), 1, Some(&id.to_string()));
         let open = page.ok().and_then(|page| page.incidents.into_iter().find(|it| it.id == id));
         open.iter().try_for_each(|it| self.check_incident_fits(it))?;
+        if let Some(account) = self.instances.get_mut(address).filter(|_| kind == WorkKind::Timer) {
+            account.timers.note_incident(name, open.is_some());
+        }
         if action != IncidentAction::Raised {
             self.count(Counter::IncidentRepaired);
         }

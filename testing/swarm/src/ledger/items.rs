@@ -8,12 +8,14 @@ use quorate_machine::task::{Action, Operation, TaskCommand, TaskReply};
 use quorate_machine::{Command, Reply, View};
 use quorate_sim::check::Violation;
 
+use super::deferred::has_unlisted;
 use super::feed::steps_of;
 use super::runs::{Run, TOLD_ONCE};
 use super::{
     Address, Backlog, Check, Counter, Described, Ledger, RunId, address, all_pages, describe,
     parse_address,
 };
+use crate::abstentions::{Excuse, Subject};
 use crate::definitions::MACHINES;
 
 const ONCE: &str = "each item runs once";
@@ -221,6 +223,7 @@ impl Ledger {
             self.check_may_start(view, task)?;
             let task = self.tasks.get_mut(&lease.number).expect("it was just found");
             task.lease = Some(*lease);
+            self.tally.offer(Subject::Attempts, 1);
             task.has_begun = true;
             task.attempts += 1;
             task.is_done = false;
@@ -303,6 +306,7 @@ impl Ledger {
             ONCE,
             "a child is repeated: {address:?} in {run:?}"
         );
+        self.tally.offer(Subject::Children, 1);
         self.count(Counter::ChildCreated);
         Ok(Some((id, link.index)))
     }
@@ -359,9 +363,13 @@ impl Ledger {
         Ok(())
     }
 
-    /// Checks that a child is wanted, or has been asked to stop. No job may be queued.
-    pub(super) fn check_is_no_orphan(
-        &self,
+    /// Checks that each child is wanted, or has been asked to stop. No job may be queued.
+    pub(super) fn check_no_orphans(&mut self, described: &Described, backlog: &Backlog) -> Check {
+        described.iter().try_for_each(|(address, it)| self.check_is_no_orphan(address, it, backlog))
+    }
+
+    fn check_is_no_orphan(
+        &mut self,
         address: &Address,
         instance: &Instance,
         backlog: &Backlog,
@@ -383,8 +391,8 @@ impl Ledger {
                 child.is_cancelled
                     || is_abandoned
                     || self.deferred_cancellation(instance).is_some()
-                    || super::deferred::has_unlisted(instance)
-                    || waits_to_reach(backlog, &run.parent, address),
+                    || waits_to_reach(backlog, &run.parent, address)
+                    || self.tally.excuses(Excuse::CancellationUnlisted, has_unlisted(instance)),
                 NO_ORPHAN,
                 "a child was not cancelled: {address:?} in {run:?}"
             );

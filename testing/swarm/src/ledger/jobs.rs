@@ -4,6 +4,7 @@ use quorate_api::incident::WorkKind;
 use quorate_machine::{BulkJob, Command, RepairAction, Reply, View};
 
 use super::{Case, Check, Ledger, incidents};
+use crate::abstentions::Excuse;
 use crate::checked::starts_job;
 
 /// A job, as it was after the last entry.
@@ -20,13 +21,19 @@ impl Ledger {
         Some(Command::CancelJob { machine: machine.to_string(), id: *id })
     }
 
+    pub(super) fn is_repairing(&self) -> bool {
+        self.job.as_ref().is_some_and(|job| matches!(job.command, Command::Repair(_)))
+    }
+
     pub(crate) fn before_wake(&mut self, view: &View) -> Check {
         let command = self.job.as_ref().map(|job| job.command.clone());
         // If a retried task loses its lease in this entry, its incident returns under the earlier
         // id, and a running job can retry it again.
-        if let Some(Command::Repair(_)) = command {
+        if self.is_repairing() {
             let leased = self.tasks.values_mut().filter(|task| task.lease.is_some());
-            leased.for_each(|task| task.attempts = 0);
+            for task in leased {
+                self.tally.abstain(Excuse::MayBeRetried, std::mem::take(&mut task.attempts).into());
+            }
         }
         command.map_or(Ok(()), |command| self.before_job_step(view, &command))
     }
@@ -57,7 +64,7 @@ impl Ledger {
         if starts_job(command)
             && let Reply::Job(record) = reply
         {
-            self.deferred.note_job(command, record.counts.deferred);
+            self.deferred.note_job(command, record.counts.deferred, &mut self.tally);
             self.job = Some(Job { command: command.clone(), record: (**record).clone() });
         }
     }
@@ -66,7 +73,8 @@ impl Ledger {
     pub(super) fn read_job(&mut self, view: &View) {
         let Some(job) = &mut self.job else { return };
         let Some(record) = view.bulk_job(job.record.id) else { return self.job = None };
-        self.deferred.note_job(&job.command, record.counts.deferred - job.record.counts.deferred);
+        let deferred = record.counts.deferred - job.record.counts.deferred;
+        self.deferred.note_job(&job.command, deferred, &mut self.tally);
         job.record = record.clone();
     }
 

@@ -14,6 +14,7 @@ use serde_json::Value;
 
 use super::feed::Record;
 use super::{Account, Address, Backlog, Check, Described, address, parse_address};
+use crate::abstentions::{Excuse, Tally};
 use crate::definitions::journal::Sent;
 
 const ONCE: &str = "each message is delivered once and in order";
@@ -34,6 +35,8 @@ struct Undelivered {
     messages: Vec<Message>,
     /// How many of them their sender has handled as rejected, or an operator has discarded.
     ended: usize,
+    /// How many of them have been counted as abstentions.
+    excused: usize,
 }
 
 #[derive(Clone, Debug)]
@@ -43,9 +46,14 @@ struct Message {
     sender: LogPosition,
     revision: u64,
     tag: String,
-    is_excused: bool,
-    /// Whether it may be an incident that an operator has retried, which is exempt from ordering.
+    /// Why it may have ended without a trace.
+    excuse: Option<Excuse>,
+    /// Whether an operator has purged its sender, or deleted the sender's machine.
+    is_erased: bool,
+    /// Whether it is an incident that an operator has retried, which is exempt from ordering.
     is_retried: bool,
+    /// Whether that may be so, because a retried incident has shown no tag.
+    may_be_retried: bool,
     overtaken: Overtaken,
 }
 
@@ -68,6 +76,14 @@ fn route_of(incident: &Incident) -> Route {
     (address(&incident.machine, &incident.instance), receiver, incident.name.clone())
 }
 
+impl Undelivered {
+    /// Notes that `len` messages are not found. Each counts once, however often it is looked for.
+    fn count_excused(&mut self, excuse: Excuse, len: usize, tally: &mut Tally) {
+        tally.abstain(excuse, len.saturating_sub(self.excused) as u64);
+        self.excused = self.excused.max(len);
+    }
+}
+
 impl Messages {
     pub(super) fn send(
         &mut self,
@@ -77,14 +93,18 @@ impl Messages {
     ) {
         let sender = &accounts[from];
         let to = address(sent.machine, sent.id);
+        let may_be_ignored =
+            accounts.get(&to).is_some_and(|it| it.may(&Handler::Ignore, sent.event));
         self.sent += 1;
         let message = Message {
             sequence: self.sent,
             sender: sender.created,
             revision: sender.revision,
             tag: sent.tag,
-            is_excused: accounts.get(&to).is_some_and(|it| it.may(&Handler::Ignore, sent.event)),
+            excuse: may_be_ignored.then_some(Excuse::MessageMayBeIgnored),
+            is_erased: false,
             is_retried: false,
+            may_be_retried: false,
             overtaken: Overtaken::No,
         };
         self.routes
@@ -101,6 +121,7 @@ impl Messages {
         receiver: &Account,
         event: &str,
         record: &Record,
+        tally: &mut Tally,
     ) -> Check {
         let route = (address(&cause.machine, &cause.id), to.clone(), event.to_owned());
         let data = data_of(record);
@@ -109,7 +130,7 @@ impl Messages {
             open.iter().position(|it| it.revision == cause.revision && data["text"] == it.tag)
         else {
             ensure!(
-                self.hidden.contains(&route.0),
+                tally.excuses(Excuse::MessageHiddenByPurge, self.hidden.contains(&route.0)),
                 ONCE,
                 "no such message is under way: {route:?} in {record:?}"
             );
@@ -122,10 +143,14 @@ impl Messages {
         let was_deferred = record.deferred_ms.is_some();
         let allowed = if was_deferred { Overtaken::WhileDeferred } else { Overtaken::No };
         ensure!(
-            message.overtaken <= allowed,
+            message.overtaken <= allowed
+                || tally.excuses(Excuse::UnknownMessageRetried, message.may_be_retried),
             ONCE,
             "a message was overtaken: {route:?} {message:?} in {record:?}"
         );
+        if message.may_be_retried {
+            return Ok(());
+        }
         let channel = self.routes.iter_mut().filter(|(it, _)| it.0 == route.0 && it.1 == route.1);
         for ((_, _, other), open) in channel {
             let may_stay =
@@ -143,7 +168,12 @@ impl Messages {
     }
 
     /// Notes that a sender has handled `send.rejected`.
-    pub(super) fn note_return(&mut self, sender: &Address, record: &Record) -> Check {
+    pub(super) fn note_return(
+        &mut self,
+        sender: &Address,
+        record: &Record,
+        tally: &mut Tally,
+    ) -> Check {
         let data = data_of(record);
         let field = |name: &str| data[name].as_str().expect("the event names its message");
         let route =
@@ -151,7 +181,8 @@ impl Messages {
         let open = self.routes.entry(route).or_default();
         open.ended += 1;
         ensure!(
-            open.ended <= open.messages.len() || self.hidden.contains(sender),
+            open.ended <= open.messages.len()
+                || tally.excuses(Excuse::MessageHiddenByPurge, self.hidden.contains(sender)),
             ONCE,
             "too many rejections: {sender:?} has {record:?}"
         );
@@ -160,7 +191,11 @@ impl Messages {
 
     pub(super) fn note_retry(&mut self, incident: &Incident) {
         let open = self.routes.entry(route_of(incident)).or_default();
-        open.messages.iter_mut().for_each(|it| it.is_retried = true);
+        let tag = incident.input.as_ref().and_then(|data| data["text"].as_str());
+        for message in &mut open.messages {
+            message.is_retried |= tag == Some(&message.tag);
+            message.may_be_retried |= tag.is_none();
+        }
     }
 
     pub(super) fn discard(&mut self, incident: &Incident) {
@@ -176,7 +211,7 @@ impl Messages {
             .chain([definition.root()])
             .filter_map(|state| state.handler(definition.event(SEND_REJECTED_EVENT)?));
         let ignores_rejections = handlers.any(|it| *it == Handler::Ignore || it.ignores_rest());
-        self.excuse(|(from, to, event)| {
+        self.excuse(Excuse::MessageMayBeIgnored, |(from, to, event)| {
             (ignores_rejections && from == address)
                 || (to == address && account.may(&Handler::Ignore, event))
         });
@@ -184,12 +219,18 @@ impl Messages {
 
     pub(super) fn note_hidden_revisions(&mut self, address: &Address) {
         self.hidden.insert(address.clone());
-        self.excuse(|(_, to, _)| to == address);
+        self.excuse(Excuse::MessageHiddenByPurge, |(_, to, _)| to == address);
     }
 
-    pub(super) fn excuse(&mut self, selects: impl Fn(&Route) -> bool) {
+    fn excuse(&mut self, excuse: Excuse, selects: impl Fn(&Route) -> bool) {
         for (_, open) in self.routes.iter_mut().filter(|(route, _)| selects(route)) {
-            open.messages.iter_mut().for_each(|it| it.is_excused = true);
+            open.messages.iter_mut().for_each(|it| it.excuse = Some(excuse));
+        }
+    }
+
+    pub(super) fn erase(&mut self, is_erased: impl Fn(&Address) -> bool) {
+        for (_, open) in self.routes.iter_mut().filter(|((sender, ..), _)| is_erased(sender)) {
+            open.messages.iter_mut().for_each(|it| it.is_erased = true);
         }
     }
 
@@ -200,6 +241,7 @@ impl Messages {
         described: &Described,
         backlog: &Backlog,
         cancellations: &BTreeSet<Route>,
+        tally: &mut Tally,
     ) -> Check {
         let mut listed: BTreeMap<Route, usize> = BTreeMap::new();
         let mut held: BTreeMap<(Address, Address), u64> = BTreeMap::new();
@@ -230,26 +272,38 @@ impl Messages {
             ensure!(
                 listed + open.ended
                     <= open.messages.len() + usize::from(cancellations.contains(route))
-                    || self.hidden.contains(from),
+                    || tally.excuses(Excuse::MessageHiddenByPurge, self.hidden.contains(from)),
                 ONCE,
                 "a message is listed too often: {listed} of {route:?} {open:?}"
             );
-            if backlog.is_busy(from.0)
-                || backlog.is_busy(to.0)
-                || described.get(to).is_some_and(super::deferred::has_unlisted)
-            {
+            // A queued job may have the message. Each run ends at rest, so this only postpones the check.
+            if backlog.is_busy(from.0) || backlog.is_busy(to.0) {
                 continue;
             }
-            let expected = open.messages.iter().filter(|it| !it.is_excused).count();
-            let missing = expected.saturating_sub(listed + open.ended) as u64;
+            let wanted = || open.messages.iter().filter(|it| !it.is_erased);
+            if described.get(to).is_some_and(super::deferred::has_unlisted) {
+                open.count_excused(
+                    Excuse::MessagesUnlisted,
+                    wanted().count().saturating_sub(listed + open.ended),
+                    tally,
+                );
+                continue;
+            }
+            let expected = wanted().filter(|it| it.excuse.is_none()).count();
+            let excuse = wanted().find_map(|it| it.excuse);
+            let unfound = wanted().count().saturating_sub(listed + open.ended);
+            let missing = expected.saturating_sub(listed + open.ended);
             let held = held.get_mut(&(from.clone(), to.clone()));
             ensure!(
-                missing <= held.as_deref().copied().unwrap_or(0),
+                missing as u64 <= held.as_deref().copied().unwrap_or(0),
                 ONCE,
                 "a message has vanished: {listed} of {route:?} {open:?}"
             );
+            if let Some(excuse) = excuse {
+                open.count_excused(excuse, unfound - missing, tally);
+            }
             match held {
-                Some(held) => *held -= missing,
+                Some(held) => *held -= missing as u64,
                 None if listed == 0 => *open = Undelivered::default(),
                 None => {}
             }

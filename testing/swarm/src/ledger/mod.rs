@@ -2,13 +2,15 @@
 //! reason, or an incident (ADR 19).
 //!
 //! The ledger sees what a client sees: commands, replies, the feed and queries. It works out from the
-//! definitions what each revision has caused, and then looks for that work. It predicts no result: outcomes,
-//! arguments, counts and refusals are left to the reference model.
+//! definitions what each revision has caused, and then looks for that work. It evaluates no
+//! expression, and predicts no result.
 //!
 //! | file | contents |
 //! |---|---|
 //! | `feed` | follows instances through their revisions |
 //! | `runs`, `items` | invocations, and their tasks and children |
+//! | `abandoned` | the children of runs with `abandon` |
+//! | `reentry` | states that are entered again |
 //! | `spawns` | spawned work |
 //! | `undo` | compensation |
 //! | `timers` | timers |
@@ -22,8 +24,10 @@
 //! | `cases` | the situations of deployments that count for the coverage |
 //!
 //! Some endings leave no trace, such as that of an ignored message. Work that may have ended in such a
-//! way is *excused*: it need not be found, but must still not be done twice.
+//! way is *excused*: it need not be found, but must still not be done twice. Each excuse that is
+//! needed counts as an [abstention](crate::abstentions).
 
+mod abandoned;
 mod cases;
 mod deferred;
 mod feed;
@@ -32,6 +36,7 @@ mod jobs;
 mod messages;
 mod migration;
 mod queues;
+mod reentry;
 mod rest;
 mod runs;
 mod spawns;
@@ -55,6 +60,7 @@ use strum::{IntoStaticStr, VariantArray};
 
 pub(crate) use self::cases::Case;
 pub(crate) use self::undo::skips_undo;
+use crate::abstentions::Tally;
 use crate::all_pages;
 use crate::checked::starts_job;
 use crate::definitions::{MACHINES, journal, machine_named};
@@ -132,6 +138,10 @@ pub(crate) struct Ledger {
     job: Option<jobs::Job>,
     runs: Vec<runs::Run>,
     runs_by_number: BTreeMap<u64, RunId>,
+    /// The runs with `abandon` that may have yet to create children.
+    abandoning: Vec<RunId>,
+    /// How many children each revision of a parent has caused.
+    children_by_cause: BTreeMap<(Address, u64), u32>,
     tasks: BTreeMap<u64, items::Task>,
     messages: messages::Messages,
     deferred: deferred::DeferredEvents,
@@ -146,6 +156,7 @@ pub(crate) struct Ledger {
     /// Whether an operator has overridden a refusal or a warning, so that work may fail on its types.
     may_misfit: bool,
 
+    pub(crate) tally: Tally,
     pub(crate) counters: BTreeMap<Counter, u64>,
     pub(crate) cases: BTreeMap<Case, u64>,
 }
@@ -281,7 +292,7 @@ impl Ledger {
         self.check_leases_of_appends(command, reply)?;
         self.check_rejection(view, command, reply)?;
         self.note_reports(command, reply)?;
-        self.deferred.note_reply(command, reply);
+        self.deferred.note_reply(command, reply, &mut self.tally);
         self.note_job_start(command, reply);
         self.read_job(view);
         if let (Command::Abandon { machine, id }, Reply::Abandoned) = (command, reply) {
@@ -290,6 +301,7 @@ impl Ledger {
         self.may_misfit |= matches!(command, Command::Drop { force: true, .. })
             && !matches!(reply, Reply::Rejected(_));
         self.follow_feed(view, Some(command))?;
+        self.follow_timers(view)?;
         self.follow_queues(view)?;
         self.note_appends(command, reply);
         self.follow_streams(view)?;
@@ -306,6 +318,7 @@ impl Ledger {
         self.read_job(view);
         let job = self.job.as_ref().map(|job| job.command.clone());
         self.follow_feed(view, job.as_ref().filter(|it| matches!(it, Command::Bulk(_))))?;
+        self.follow_timers(view)?;
         self.follow_queues(view)?;
         self.follow_streams(view)?;
         self.follow_undo_tasks(view)?;
@@ -364,7 +377,7 @@ impl Ledger {
         for (address, instance) in &described {
             self.identify_runs(address, instance)?;
             self.check_runs(view, address, instance, 0)?;
-            self.instances[address].check_timers(address, instance, backlog)?;
+            self.instances[address].check_timers(address, instance, backlog, self.latest_ms)?;
             self.instances[address].check_is_not_stuck(address, instance, backlog)?;
         }
         if !self.may_misfit {
@@ -376,10 +389,12 @@ impl Ledger {
             Some((run.parent.clone(), child.clone(), event.to_owned()))
         });
         let cancellations = cancellations.collect();
-        self.messages.balance(&described, backlog, &cancellations)?;
-        self.deferred.balance(&self.instances, &described, backlog)?;
+        self.messages.balance(&described, backlog, &cancellations, &mut self.tally)?;
+        self.deferred.balance(&self.instances, &described, backlog, &mut self.tally)?;
         if backlog.busy.is_empty() {
             self.check_progress(view, &described, backlog)?;
+            self.check_no_orphans(&described, backlog)?;
+            self.check_abandoned_children(backlog)?;
             self.check_no_slot_is_free(&described)?;
         }
         Ok(described)

@@ -11,6 +11,7 @@ use serde_json::Value;
 
 use super::feed::Change;
 use super::{Account, Address, Backlog, Check, Counter, Described, Ledger, describe};
+use crate::abstentions::{Excuse, Subject};
 
 /// The name of the event, the wait and the incident of an `always` that has met a full state.
 pub(super) const ALWAYS: &str = "(always)";
@@ -53,7 +54,7 @@ impl Queues {
 }
 
 impl Account {
-    fn always(&self) -> impl Iterator<Item = &Transition> {
+    pub(super) fn always(&self) -> impl Iterator<Item = &Transition> {
         self.definition.active(&self.states).flat_map(|state| &state.always)
     }
 
@@ -139,9 +140,14 @@ impl Ledger {
             if waits(instance).next().is_none() {
                 continue;
             }
-            let states = account.awaited_states(instance).into_iter();
-            let pools = states.filter_map(|state| account.awaited_pool(state, instance)).collect();
+            let states = account.awaited_states(instance);
+            let pools: Vec<_> =
+                states.iter().filter_map(|it| account.awaited_pool(*it, instance)).collect();
             let known = before.get(address);
+            if known.is_none() {
+                self.tally.offer(Subject::Waiters, 1);
+                self.tally.abstain(Excuse::UnknownKey, (pools.len() < states.len()).into());
+            }
             let kept = known.filter(|it| it.pools == pools && !self.touched.contains(address));
             let first_step = known.map_or(self.step, |it| it.first_step);
             let last_step = kept.map_or(self.step, |it| it.last_step);

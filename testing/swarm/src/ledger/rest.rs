@@ -1,33 +1,27 @@
 //! Checks that work waits only for causes outside itself.
 
-use quorate_api::incident::{WaitReason, WaitingWork, WorkKind};
+use quorate_api::incident::{WaitReason, WorkKind};
 use quorate_api::instance::Instance;
 use quorate_definition::Handler;
 use quorate_machine::{Command, Expect, ProposeCommand, Registry, Reply, Trigger};
 use quorate_replica::state_machine::{Context, StateMachine};
 
 use super::types::MISFIT_CODES;
-use super::{Account, Address, Backlog, Check, Counter, Described, Ledger, address};
-use crate::definitions::MACHINES;
+use super::{Account, Address, Backlog, Check, Counter, Ledger, address};
+use crate::abstentions::{Excuse, Subject};
 use crate::definitions::chart::TIMEOUT;
 
 const TRUE_REASON: &str = "at rest, each reason for waiting is true";
 
 impl Ledger {
     /// Call this when the registry has no work that is due, and plans no retry of waiting work.
+    /// Nothing may be suspended.
     pub(crate) fn check_at_rest(&mut self, registry: &Registry, entry: &Context) -> Check {
         let backlog = &Backlog::read(registry);
         let described = &self.balance(registry, backlog)?;
-        // Any work may depend on a suspended machine.
-        if registry.is_paused()
-            || registry.suspended_machines().iter().any(|it| MACHINES.contains(&it.as_str()))
-        {
-            return Ok(());
-        }
         ensure!(backlog.busy.is_empty(), TRUE_REASON, "jobs are left: {:?}", backlog.busy);
-        if registry.suspended_machines().is_empty() {
-            self.check_nothing_outstays()?;
-        }
+        self.check_nothing_outstays()?;
+        self.tally.offer(Subject::Waits, backlog.waiting.len() as u64);
         for work in &backlog.waiting {
             self.count(Counter::WaitExplained);
             let owner = address(&work.machine, &work.instance);
@@ -38,7 +32,12 @@ impl Ledger {
                 }
                 // An instance in the queue of a limit is not among the waiting work of its machine.
                 WaitReason::Limit | WaitReason::Suspended | WaitReason::Busy => false,
-                WaitReason::Invocation => has_unfinished_items(described, backlog, &owner, work),
+                WaitReason::Invocation => {
+                    // The work may belong to a deleted instance with the same id.
+                    let instance = described.get(&owner).filter(|it| it.waiting.contains(work));
+                    has_unfinished_items(instance, backlog, &owner)
+                        || self.tally.excuses(Excuse::OwnerDeleted, instance.is_none())
+                }
             };
             ensure!(is_true, TRUE_REASON, "{:?} is false: {work:?}", work.reason);
         }
@@ -117,20 +116,13 @@ impl Ledger {
 
 /// Whether an instance has items that wait for anything but another of its invocations. If it has none,
 /// its invocations wait for each other.
-fn has_unfinished_items(
-    described: &Described,
-    backlog: &Backlog,
-    owner: &Address,
-    work: &WaitingWork,
-) -> bool {
+fn has_unfinished_items(instance: Option<&Instance>, backlog: &Backlog, owner: &Address) -> bool {
     let is_item = |kind, machine: &str, id: &str| {
         matches!(kind, WorkKind::Task | WorkKind::Child | WorkKind::Transition)
             && machine == owner.0
             && id == owner.1
     };
-    // The work may belong to a deleted instance with the same id, whose items no query shows.
-    let instance = described.get(owner).filter(|it| it.waiting.contains(work));
-    instance.is_none_or(|it| it.invocations.iter().any(|run| run.running > 0))
+    instance.is_some_and(|it| it.invocations.iter().any(|run| run.running > 0))
         || backlog.incidents.iter().any(|it| is_item(it.kind, &it.machine, &it.instance))
         || backlog.waiting.iter().any(|it| {
             it.reason != WaitReason::Invocation && is_item(it.kind, &it.machine, &it.instance)

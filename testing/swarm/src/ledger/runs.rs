@@ -26,6 +26,10 @@ pub(super) struct Run {
     pub(super) parent: Address,
     /// See [`Account::created`].
     pub(super) parent_created: LogPosition,
+    /// The revision of the parent that has opened it.
+    pub(super) revision: u64,
+    /// How many children it is known to need. A `forEach` shows that only once it is evaluated.
+    pub(super) min_children: u32,
     /// Its present declaration.
     pub(super) definition: Arc<Definition>,
     pub(super) id: InvocationId,
@@ -80,6 +84,8 @@ impl Run {
         Run {
             parent: address.clone(),
             parent_created: account.created,
+            revision: account.revision,
+            min_children: declared.for_each.is_none().into(),
             definition: Arc::clone(&account.definition),
             id,
             names: vec![declared.name.clone()],
@@ -162,7 +168,9 @@ impl Ledger {
                 continue;
             }
             account.active.push(self.runs.len());
-            self.runs.push(Run::new(address, account, id));
+            let run = Run::new(address, account, id);
+            self.abandoning.extend(run.abandons().then_some(self.runs.len()));
+            self.runs.push(run);
         }
         for id in &closed {
             self.runs[*id].closed_at = Some(self.step);
@@ -261,7 +269,9 @@ impl Ledger {
                 "a run has outlived its state: {listed:?} in {instance:?}"
             );
             if let Some(id) = id {
-                self.runs[id].is_stopping |= listed.status == InvocationStatus::Stopping;
+                let run = &mut self.runs[id];
+                run.is_stopping |= listed.status == InvocationStatus::Stopping;
+                run.min_children = run.min_children.max(listed.total);
             }
         }
         Ok(())
@@ -336,7 +346,6 @@ impl Ledger {
                     self.check_child_will_report(run, item, described, backlog)?;
                 }
             }
-            self.check_is_no_orphan(address, instance, backlog)?;
         }
         self.check_tasks_are_wanted(view)
     }

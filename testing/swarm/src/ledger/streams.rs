@@ -18,6 +18,7 @@ use serde_json::Value;
 
 use super::feed::steps_of;
 use super::{Address, Check, Counter, Ledger, address};
+use crate::abstentions::{Excuse, Subject, Tally};
 use crate::commands::imported_item;
 use crate::definitions::chart::STREAM;
 
@@ -116,19 +117,31 @@ impl Stream {
 
     /// Forgets the records below `first_offset`, and checks that the newest of them had to go.
     /// Returns whether there were any.
-    fn expire(&mut self, first_offset: u64, now_ms: u64) -> Result<bool, Violation> {
+    fn expire(
+        &mut self,
+        first_offset: u64,
+        now_ms: u64,
+        tally: &mut Tally,
+    ) -> Result<bool, Violation> {
         let has_expired = first_offset > self.first_offset;
         if has_expired {
             let newest = self.records.iter().find(|it| it.offset + 1 == first_offset);
-            let time_ms =
-                newest.filter(|it| it.offset >= self.undated_end).map_or(0, |it| it.time_ms);
+            // A record that the reader has missed is no older than the current step.
+            let time_ms = newest.map_or(now_ms, |it| it.time_ms);
+            let is_undated = first_offset <= self.undated_end;
             self.records.retain(|it| it.offset >= first_offset);
             self.first_offset = first_offset;
             let is_due = self.retentions.iter().any(|it| {
                 it.max_items.is_some_and(|max| max <= self.retained_items())
                     || it.max_age_ms.is_some_and(|age_ms| time_ms + age_ms <= now_ms)
             });
-            ensure!(is_due, RETAINED, "a record has expired early: {self:?} at {now_ms}");
+            let has_age = self.retentions.iter().any(|it| it.max_age_ms.is_some());
+            tally.offer(Subject::Retention, 1);
+            ensure!(
+                is_due || tally.excuses(Excuse::RecordTimeReset, is_undated && has_age),
+                RETAINED,
+                "a record has expired early: {self:?} at {now_ms}"
+            );
         }
         self.retentions.drain(..self.retentions.len().saturating_sub(1));
         Ok(has_expired)
@@ -298,7 +311,7 @@ impl Ledger {
         stream.has_changed = false;
         stream.cursor = Some(page.cursor);
         stream.records.extend(page.records);
-        if stream.expire(page.first_offset, self.now_ms)? {
+        if stream.expire(page.first_offset, self.now_ms, &mut self.tally)? {
             self.count(Counter::RecordExpired);
         }
         Ok(())
@@ -326,7 +339,6 @@ impl Ledger {
         Ok(())
     }
 
-    /// The reference model checks the exact outcomes, and their positions among the other records.
     fn check_attempts(
         &mut self,
         view: &View,
@@ -419,23 +431,29 @@ impl Ledger {
     }
 
     /// The registry must be at rest, and all streams must have been read since.
-    pub(super) fn check_nothing_outstays(&self) -> Check {
-        // The records of an import come first, and may be missing or have any time.
-        for (address, _, stream) in self.all_streams().filter(|(_, _, it)| it.imported_end == 0) {
+    pub(super) fn check_nothing_outstays(&mut self) -> Check {
+        let mut tally = Tally::default();
+        for (address, _, stream) in self.all_streams() {
             let (Some(retention), Some(oldest)) =
                 (stream.retentions.last(), stream.records.front())
             else {
                 continue;
             };
             let age_ms = self.now_ms.saturating_sub(oldest.time_ms);
+            let is_within = retention.max_items.is_none_or(|max| stream.retained_items() <= max)
+                && retention.max_age_ms.is_none_or(|max_ms| age_ms < max_ms + EXPIRY_LAG_MS);
+            tally.offer(
+                Subject::Retention,
+                retention.max_items.or(retention.max_age_ms).is_some().into(),
+            );
             ensure!(
-                retention.max_items.is_none_or(|max| stream.retained_items() <= max)
-                    && retention.max_age_ms.is_none_or(|max_ms| age_ms < max_ms + EXPIRY_LAG_MS),
+                is_within || tally.excuses(Excuse::ImportedRecords, stream.imported_end > 0),
                 RETAINED,
                 "a record has not expired: {address:?} has {stream:?} at {}",
                 self.now_ms
             );
         }
+        self.tally.add(&tally.0);
         Ok(())
     }
 }

@@ -1,18 +1,24 @@
-//! Checks that no timer fires early, and that none vanishes.
+//! Checks that no timer fires early or twice, and that neither a timer nor its incident vanishes.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use quorate_api::incident::IncidentFilter;
 use quorate_api::instance::Instance;
 use quorate_definition::expr::Data;
 use quorate_definition::{Repeat, Schedule, Setting, Timer, TimerKind};
+use quorate_machine::{Definition, View};
 
 use super::feed::{Change, Record};
-use super::{Account, Address, Backlog, Check};
+use super::{Account, Address, Backlog, Check, Ledger, describe, incidents};
+use crate::abstentions::{Excuse, Subject};
 use crate::definitions::zones;
 
 const FIRES: &str = "each timer fires, or is an incident";
-const NOT_EARLY: &str = "no timer fires before a time that its definition gave";
+const NOT_EARLY: &str =
+    "no timer fires before a time that its definition gave, or its instance showed";
+const SPENT: &str = "a timer that has fired stays spent";
+const STAYS: &str = "the incident of a timer stays until an operator or a transition ends it";
 
 /// The timers of an instance that can still fire.
 #[derive(Clone, Debug, Default)]
@@ -25,6 +31,11 @@ struct Armed {
     is_excused: bool,
     /// The earliest time at which it may fire next, or 0 if that is not known.
     earliest_ms: u64,
+    /// The deadline that the instance has last listed, or 0.
+    listed_ms: u64,
+    has_incident: bool,
+    /// Whether a migration in the current step may have matched it with a spent timer.
+    is_unknown: bool,
 }
 
 impl Timers {
@@ -34,13 +45,21 @@ impl Timers {
         }
     }
 
+    pub(super) fn note_incident(&mut self, name: &str, is_open: bool) {
+        if let Some(timer) = self.0.get_mut(name) {
+            timer.has_incident = is_open;
+        }
+    }
+
     pub(super) fn must_fire(&self, name: &str) -> bool {
         self.0.get(name).is_some_and(|it| !it.is_excused)
     }
 
     /// Forgets the deadlines of repeating timers, which continue from the time of a restore.
     pub(super) fn note_time_reset(&mut self) {
-        self.0.values_mut().filter(|it| it.repeats).for_each(|timer| timer.earliest_ms = 0);
+        for timer in self.0.values_mut().filter(|it| it.repeats) {
+            (timer.earliest_ms, timer.listed_ms) = (0, 0);
+        }
     }
 
     /// Forgets the deadlines of an imported instance, which count from a time in the past.
@@ -58,7 +77,14 @@ fn arm(timer: &Timer) -> Armed {
         }
     };
     let repeats = matches!(timer.schedule, Schedule::Repeat(_));
-    Armed { repeats, is_excused, earliest_ms: 0 }
+    Armed {
+        repeats,
+        is_excused,
+        earliest_ms: 0,
+        listed_ms: 0,
+        has_incident: false,
+        is_unknown: false,
+    }
 }
 
 /// The least time between the occurrences of a timer, if it is the same for all instances.
@@ -74,10 +100,22 @@ fn period_ms(schedule: &Schedule) -> Option<u64> {
 
 impl Account {
     /// `latest_ms` is the latest log time so far. A restore can set the time back before an operator
-    /// retries an expired timer.
-    pub(super) fn fire_timer(&mut self, name: &str, record: &Record, latest_ms: u64) -> Check {
-        let Some(armed) = self.timers.0.get_mut(name) else { return Ok(()) };
-        ensure!(armed.earliest_ms <= latest_ms, NOT_EARLY, "it is early: {armed:?} in {record:?}");
+    /// retries an expired timer. With `may_retry`, this may be an earlier occurrence than the listed one.
+    pub(super) fn fire_timer(
+        &mut self,
+        name: &str,
+        record: &Record,
+        latest_ms: u64,
+        may_retry: bool,
+    ) -> Check {
+        let armed = self.timers.0.get_mut(name);
+        ensure!(armed.is_some(), SPENT, "it has fired again: {record:?}");
+        let armed = armed.expect("it was just checked");
+        ensure!(
+            armed.earliest_ms <= latest_ms && (armed.listed_ms <= latest_ms || may_retry),
+            NOT_EARLY,
+            "it is early: {armed:?} in {record:?}"
+        );
         if armed.repeats {
             let mut timers =
                 self.definition.timers(&self.states).map(|id| self.definition.timer(id));
@@ -112,29 +150,38 @@ impl Account {
         }
     }
 
-    pub(super) fn update_timers(&mut self, change: &Change<'_>) {
+    /// Returns how many timers have started or migrated.
+    fn update_timers(&mut self, change: &Change<'_>) -> u64 {
         let before = std::mem::take(&mut self.timers.0);
         let definition = &self.definition;
         let old = &change.old_definition;
+        let mut started = 0;
         for timer in definition
             .timers(&self.states)
             .map(|id| definition.timer(id))
             .filter(|it| it.kind != TimerKind::Retain)
         {
             let new = arm(timer);
+            started += u64::from(change.is_migration() || change.entered.contains(&timer.state));
             let kept = before.get(&timer.name).map(|it| Armed {
                 is_excused: it.is_excused || new.is_excused,
-
-                earliest_ms: it.earliest_ms,
-                ..new
+                // Any revision can change the schedule of a repeating timer.
+                listed_ms: if new.repeats { 0 } else { it.listed_ms },
+                ..*it
             });
             // A migration through several versions can lose a timer, and start it again.
             let previous = || {
+                let path = |definition: &Definition, timer: &Timer| {
+                    timer.state.map(|it| definition.shared_state(it))
+                };
                 let is_continued = definition.version() == old.version() + 1
                     && change.old_states.name() == self.states.name();
                 let mut timers = old.timers(&change.old_states).map(|id| old.timer(id));
                 timers.find(|it| {
-                    is_continued && it.name == timer.name && arm(it).repeats == new.repeats
+                    is_continued
+                        && it.name == timer.name
+                        && path(old, it) == path(definition, timer)
+                        && arm(it).repeats == new.repeats
                 })
             };
             let armed = if change.entered.contains(&timer.state) {
@@ -145,12 +192,14 @@ impl Account {
             } else if let Some(previous) = previous() {
                 // A running timer keeps its deadline unless its expression has changed.
                 let is_same = previous.schedule == timer.schedule;
-                kept.map(|it| Armed { earliest_ms: if is_same { it.earliest_ms } else { 0 }, ..it })
+                let forgotten = |it: Armed| Armed { is_excused: it.is_excused, ..new };
+                kept.map(|it| if is_same { it } else { forgotten(it) })
             } else {
-                Some(Armed { is_excused: true, ..new })
+                Some(Armed { is_unknown: true, ..new })
             };
             self.timers.0.extend(armed.map(|it| (timer.name.clone(), it)));
         }
+        started
     }
 
     pub(super) fn check_timers(
@@ -158,6 +207,7 @@ impl Account {
         address: &Address,
         instance: &Instance,
         backlog: &Backlog,
+        latest_ms: u64,
     ) -> Check {
         for timer in self
             .definition
@@ -170,11 +220,60 @@ impl Account {
             let Some(armed) = self.timers.0.get(name) else { continue };
             let always_runs =
                 matches!(&timer.schedule, Schedule::Repeat(Repeat::Every(Setting::Literal(_))));
+            let may_be_spent = armed.is_excused && (armed.repeats || armed.listed_ms <= latest_ms);
             ensure!(
-                is_running || armed.is_excused || (!always_runs && backlog.has(address, name)),
+                is_running || may_be_spent || (!always_runs && backlog.has(address, name)),
                 FIRES,
                 "a timer has vanished: {name} of {instance:?}"
             );
+        }
+        Ok(())
+    }
+}
+
+impl Ledger {
+    pub(super) fn update_timers(&mut self, address: &Address, change: &Change<'_>) {
+        let started = self.account(address).update_timers(change);
+        self.tally.offer(Subject::Timers, started);
+    }
+
+    /// Reads the timers of the instances that the current step has changed.
+    pub(super) fn follow_timers(&mut self, view: &View) -> Check {
+        for address in &self.touched {
+            let account = self.instances.get_mut(address);
+            let Some(account) =
+                account.filter(|it| it.definition.timer_count() > 0 && !it.is_final())
+            else {
+                continue;
+            };
+            let instance = describe(view, address);
+            for listed in &instance.timers {
+                let is_armed = account.timers.0.contains_key(listed.name.as_str());
+                ensure!(is_armed, SPENT, "it runs again: {listed:?} of {instance:?}");
+            }
+            for (name, armed) in &mut account.timers.0 {
+                let listed = instance.timers.iter().find(|it| it.name == **name);
+                if let Some(listed) = listed {
+                    armed.listed_ms = listed.deadline_ms;
+                }
+                if std::mem::take(&mut armed.is_unknown) && listed.is_none() && !armed.is_excused {
+                    self.tally.abstain(Excuse::UnknownPredecessor, 1);
+                    armed.is_excused = true;
+                }
+                let is_blocked = || {
+                    let own = IncidentFilter {
+                        instance: Some(address.1.clone()),
+                        ..IncidentFilter::default()
+                    };
+                    incidents(view, address.0, &own).iter().any(|it| it.name == **name)
+                        || instance.waiting.iter().any(|it| it.name == **name)
+                };
+                ensure!(
+                    !armed.has_incident || is_blocked(),
+                    STAYS,
+                    "it has vanished: {name} of {instance:?}"
+                );
+            }
         }
         Ok(())
     }

@@ -41,9 +41,9 @@ fn all_commands_run_in_the_simulator() {
 }
 
 #[test]
-fn machines_match_the_model_in_the_simulator() {
+fn the_trace_of_a_steady_simulation_shows_the_replies() {
     let profile = Profile::standard(1).lasting(4 * SECOND_US);
-    let mut world = cluster::world(1, Setup::draw(1, Scope::Modelled), profile, TraceMode::Keep);
+    let mut world = cluster::world(1, Setup::draw(1, Scope::Steady), profile, TraceMode::Keep);
     world.run().unwrap();
     for reply in [", defined", ", created", ", moved to S", ", leased [l-"] {
         let lines = world.trace().lines();
@@ -58,7 +58,7 @@ const RARE_SEEDS: [u64; 14] = [26, 32, 38, 42, 50, 52, 58, 72, 78, 100, 112, 116
 const MAX_SEED: u64 = 2_000;
 
 #[test]
-fn every_counter_of_the_model_and_the_ledger_is_hit() {
+fn every_counter_of_the_ledger_is_hit() {
     let mut runner = Runner::new(|work| {
         work();
         Cost::default()
@@ -69,8 +69,7 @@ fn every_counter_of_the_model_and_the_ledger_is_hit() {
             return;
         }
         println!("missing before seed {seed}: {missing:?}");
-        let scope = if seed % 2 == 0 { Scope::Modelled } else { Scope::Small };
-        let result = runner.run(seed, Setup::draw(seed, scope));
+        let result = runner.run(seed, Setup::draw(seed, Scope::Small));
         result.unwrap_or_else(|failure| panic!("seed {seed}: {}", failure.violation));
     }
     assert_eq!(runner.coverage.missing_counters(), [""; 0]);

@@ -191,7 +191,7 @@ impl Trial<'_> {
     fn is_caught_by(&self, seed: u64, limit: Duration) -> anyhow::Result<bool> {
         let arguments = match self.patch.checker {
             Checker::Simulator => format!("sweep --no-corpus --seeds 1 --from {seed}"),
-            Checker::Swarm => format!("--no-model --keep-going --from {seed}"),
+            Checker::Swarm => format!("--keep-going --from {seed}"),
             Checker::Store => return self.fails_crash_test(seed),
         };
         self.fails_with(&arguments, &self.patch.check, limit)

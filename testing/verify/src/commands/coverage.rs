@@ -6,12 +6,13 @@ use std::collections::BTreeMap;
 use quorate_sim::check::abstention;
 use quorate_sim::runner::coverage;
 use quorate_sim::world::Report;
+use quorate_swarm::abstentions::Abstentions;
 use quorate_swarm::cluster;
 use quorate_verify::run_config::RunConfig;
 
 /// The counters that must be hit at least once over many runs like `config`.
 pub(super) fn expected(config: &RunConfig) -> Vec<&'static str> {
-    // The modelled runs show that the faults are covered.
+    // The steady runs show that the faults are covered.
     let of_faults = coverage::expected().into_iter().filter(|_| !config.swarm);
     of_faults.chain(cluster::expected_counters(config.scope())).collect()
 }
@@ -20,6 +21,7 @@ pub(super) fn expected(config: &RunConfig) -> Vec<&'static str> {
 pub(super) struct Coverage {
     pub(super) runs: u64,
     pub(super) sum: Report,
+    abstentions: Abstentions,
     /// For each counter, the number of runs that hit it.
     runs_by_counter: BTreeMap<&'static str, u64>,
 }
@@ -28,6 +30,7 @@ impl Coverage {
     pub(super) fn add(&mut self, report: &Report) {
         self.runs += 1;
         self.sum.add(report);
+        self.abstentions.add_run(&report.counters);
         for (name, count) in &report.counters {
             *self.runs_by_counter.entry(name).or_default() += u64::from(*count > 0);
         }
@@ -38,16 +41,21 @@ impl Coverage {
         expected(config).into_iter().filter(|name| self.runs_with(name) == 0).collect()
     }
 
-    /// Prints in how many runs each check has abstained. Returns false if one did so too often.
+    /// Prints how often the checks of the engine and of the declared machines have abstained. Returns
+    /// false if one did so too often.
     pub(super) fn check_abstentions(&self) -> bool {
-        let mut is_rare = true;
+        println!("{}", self.abstentions);
+        let mut excesses = self.abstentions.excesses();
         for (name, runs) in &self.runs_by_counter {
             if name.starts_with(abstention::PREFIX) {
                 println!("{name}, in {runs} of {} runs", self.runs);
-                is_rare &= runs * 100 <= self.runs * abstention::MAX_PERCENT;
+                if runs * 100 > self.runs * abstention::MAX_PERCENT {
+                    excesses.push(format!("{name}, in more than {} %", abstention::MAX_PERCENT));
+                }
             }
         }
-        is_rare
+        excesses.iter().for_each(|excess| println!("{excess}"));
+        excesses.is_empty()
     }
 
     pub(super) fn print(&self, config: &RunConfig) {

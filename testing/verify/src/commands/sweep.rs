@@ -7,7 +7,6 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, ExitCode};
 
 use anyhow::Context;
-use quorate_sim::check::abstention;
 use quorate_sim::runner::outcome::{RunOutcome, run_to_end};
 use quorate_sim::world::trace::TraceMode;
 use quorate_verify::corpus::{self, CorpusEntry};
@@ -146,11 +145,8 @@ fn conclude(args: &Args, total: &Coverage, elapsed_ms: u64, last_seed: u64) -> E
         coverage::expected(&args.config).len()
     );
     println!("digest of all runs {:016x}", sum.digest);
-    if !total.check_abstentions() {
-        println!("a check abstained in more than {} % of the runs", abstention::MAX_PERCENT);
-        return ExitCode::from(1);
-    }
-    if args.require_coverage && !missing.is_empty() {
+    let is_decisive = total.check_abstentions();
+    if !is_decisive || (args.require_coverage && !missing.is_empty()) {
         return ExitCode::from(13);
     }
     println!("last seed {last_seed}: all checks passed");

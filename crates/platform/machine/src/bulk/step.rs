@@ -13,7 +13,6 @@ use super::operation::{BulkAction, BulkCommand, BulkOperation};
 use crate::blocked::Status;
 use crate::catalog::Machine;
 use crate::chart::{Decision, Payload, Trigger, fire};
-use crate::choice::{BulkChoice, Choice};
 use crate::cost::{LOOKUP_COST, VERSION_COST};
 use crate::error::{Applied, Reason, Rejected};
 use crate::events::Details;
@@ -115,7 +114,6 @@ pub(crate) fn begin_job(apply: &Apply<'_>, id: u64, operation: &BulkOperation) -
 pub(crate) fn step_job(apply: &mut Apply<'_>, operation: &BulkOperation, job: &mut BulkJob) {
     let now_ms = apply.entry.timestamp_ms;
     let machine = apply.db.catalog.known(operation.machine()).clone();
-    (apply.on_step)(Choice::Bulk(job.id, BulkChoice::Begin));
     let latest = machine.latest().version();
     let has_more = match operation {
         BulkOperation::Instances(bulk) => change_instances(apply, &machine, bulk, job),
@@ -128,14 +126,7 @@ pub(crate) fn step_job(apply: &mut Apply<'_>, operation: &BulkOperation, job: &m
         BulkOperation::Repair(repair) => repair_incidents(apply, repair, job),
         BulkOperation::RetryTasks { task, .. } => retry_tasks(apply, task.as_deref(), job),
     };
-    if has_more {
-        let BulkPosition { after, next, .. } = &job.position;
-        (apply.on_step)(Choice::Bulk(
-            job.id,
-            BulkChoice::Pause { after: after.as_deref(), next: *next },
-        ));
-    } else {
-        (apply.on_step)(Choice::Bulk(job.id, BulkChoice::End));
+    if !has_more {
         job.end(
             if job.error.is_some() { BulkStatus::Failed } else { BulkStatus::Completed },
             now_ms,

@@ -6,7 +6,6 @@ use quorate_api::relations::{EventCause, EventCauseKind};
 use serde::{Deserialize, Serialize};
 
 use super::blocks::EventId;
-use crate::choice::InstanceName;
 use crate::storage::record::shared_text;
 
 /// Identifies an instance, even after it was deleted and its id was used again.
@@ -28,12 +27,6 @@ pub(crate) struct Origin {
     pub(crate) revision: u64,
     /// The definition version that the originating instance had at `revision`.
     pub(crate) version: u64,
-}
-
-impl Address {
-    pub(crate) fn name(&self) -> InstanceName<'_> {
-        InstanceName { machine: &self.machine, id: &self.id }
-    }
 }
 
 impl Origin {

@@ -8,7 +8,6 @@ use quorate_replica::state_machine::Context;
 
 use super::Database;
 use crate::blocked::BlockedWriter;
-use crate::choice::Choice;
 use crate::error::{Applied, Reason};
 use crate::events::{Address, COMPACTION_DELAY_MS};
 use crate::job::JobWriter;
@@ -25,8 +24,8 @@ pub(crate) struct Apply<'a> {
     pub(crate) trace: Option<TraceParent>,
     /// Counts the cost of the work against the current budget.
     pub(crate) meter: &'a Meter,
-    /// A callback for each scheduling decision of the entry. See [`Choice`].
-    pub(crate) on_step: &'a dyn Fn(Choice<'_>),
+    /// Calls [`StateObserver::task_due`](crate::StateObserver::task_due).
+    pub(crate) on_task_due: &'a dyn Fn(),
     /// Whether a transaction of [`atomically`](Self::atomically) is in progress.
     has_savepoint: bool,
 }
@@ -36,9 +35,9 @@ impl<'a> Apply<'a> {
         db: &'a mut Database,
         entry: &'a Context,
         meter: &'a Meter,
-        on_step: &'a dyn Fn(Choice<'_>),
+        on_task_due: &'a dyn Fn(),
     ) -> Apply<'a> {
-        Apply { db, entry, trace: entry.trace, meter, on_step, has_savepoint: false }
+        Apply { db, entry, trace: entry.trace, meter, on_task_due, has_savepoint: false }
     }
 
     /// Reborrows `self` with a different entry, to act on behalf of another actor.

@@ -17,7 +17,6 @@ use super::item::{resume_item, settle_item};
 use super::record::{
     Item, ItemStatus, Phase, Run, RunWork, Target, known_item, save_item, save_run,
 };
-use crate::choice::{Choice, RunChoice};
 use crate::error::{Failure, HandlerError, Reason, truncated};
 use crate::events::Origin;
 use crate::instance::{Apply, Instance, LinkStatus, Runs};
@@ -148,7 +147,6 @@ pub(crate) fn settle_children(
         && !apply.meter.is_exhausted()
         && let Some(report) = apply.jobs_mut().pop_report(&first.child.machine, run.key)
     {
-        (apply.on_step)(Choice::Run(run.key.number, RunChoice::TakeReport(report.item.index)));
         let item = known_item(apply, &run, report.item.index);
         if !matches!(item.status, ItemStatus::Ended(_)) {
             settle_child(apply, &mut run, item, report.outcome);

@@ -15,7 +15,6 @@ use super::decide::Decided;
 use super::record::{Item, LogLink, Run, RunWork, declaration_of, known_item, known_run, save_run};
 use super::start::{admit_item, create_task};
 use crate::chart::{Cause, StateChange};
-use crate::choice::{Choice, RunChoice};
 use crate::error::Reason;
 use crate::instance::{Apply, Instance, unblock_steps};
 use crate::job::{Outcome, Step};
@@ -68,7 +67,6 @@ pub(crate) fn begin_undo(apply: &mut Apply<'_>, instance: &mut Instance<'_>) -> 
     let task = declaration_of(apply, &source).and_then(|declared| declared.undo.clone());
     let task = task.unwrap_or_else(|| broken_invariant("a logged run has no undo task"));
     let number = apply.db.next_run_number();
-    (apply.on_step)(Choice::Run(number, RunChoice::Open));
     let run = Run::undoing(instance, number, &source, &task.name);
     instance.record.runs.undoing = Some(number);
     save_run(apply, source);
@@ -96,7 +94,6 @@ pub(super) fn start_undo_tasks(apply: &mut Apply<'_>, run: &mut Run) -> Result<(
             *next = index + 1;
         }
         if let Some(outcome) = original.entry() {
-            (apply.on_step)(Choice::Run(run.key.number, RunChoice::StartItem));
             let input = undo_input(&original, outcome);
             apply.meter.charge(input.len() / JSON_BYTES_PER_UNIT);
             let arguments = Arguments::new(original.placement.clone().unwrap_or_default(), input);

@@ -18,7 +18,6 @@ use super::start::{CreateChild, start_items};
 use super::{compensation, spawn, undo_log};
 use crate::blocked::BlockHandle;
 use crate::chart::{Cause, StateChange, Trigger};
-use crate::choice::{Choice, RunChoice};
 use crate::cost::MACROSTEP_BUDGET;
 use crate::error::{Failure, Reason};
 use crate::events::{Address, Details};
@@ -53,7 +52,6 @@ pub(crate) fn work_on_items(
         remove_items(apply, run);
     }
     while run.can_cancel() {
-        (apply.on_step)(Choice::Run(run.key.number, RunChoice::CancelItem(run.cancelled)));
         cancel_next_item(apply, run);
         if apply.meter.is_exhausted() {
             return Ok(());

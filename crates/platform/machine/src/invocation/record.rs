@@ -25,7 +25,6 @@ use super::spawn::group_of;
 use super::usage::count_closed_run;
 use crate::blocked::{BlockHandle, Subject};
 use crate::catalog::MachineId;
-use crate::choice::{Choice, RunChoice};
 use crate::cost::{LOOKUP_COST, record_cost};
 use crate::error::Failure;
 use crate::events::{Address, EndedTask, EventId, Origin};
@@ -319,7 +318,6 @@ impl Run {
         actor: Option<&str>,
     ) -> Run {
         let number = apply.db.next_run_number();
-        (apply.on_step)(Choice::Run(number, RunChoice::Open));
         let definition = &parent.definition;
         let declared = definition.invocation(id);
         let declaration = Declaration { version: definition.version(), id };

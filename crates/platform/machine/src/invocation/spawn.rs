@@ -22,7 +22,6 @@ use super::record::{Phase, Run, known_item, run_key, save_run, tombstone_key};
 use super::start::{default_id, start_first_task};
 use crate::catalog::Route;
 use crate::chart::{RunningTimer, Spawned};
-use crate::choice::{Choice, RunChoice};
 use crate::cost::{MACROSTEP_BUDGET, SEEK_COST};
 use crate::error::Hazard;
 use crate::events::SpawnedWork;
@@ -147,7 +146,6 @@ pub(crate) fn cancel_spawned(apply: &mut Apply<'_>, machine: &Arc<str>, first: R
         let mut run = Run::decode(&record, apply.meter);
         next.number = run.key.number + 1;
         if matches!(run.phase, Phase::Running | Phase::Failed) {
-            (apply.on_step)(Choice::Run(run.key.number, RunChoice::CancelSpawned));
             stop_run(apply, &mut run, Phase::Cancelling);
             if run.have_all_items_ended() {
                 end_run(apply, &mut run);

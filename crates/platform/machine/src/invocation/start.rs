@@ -11,7 +11,6 @@ use super::item::{end_item, raise_item_incident, resume_item, settle_item};
 use super::record::{
     Item, ItemStatus, Phase, Run, RunWork, Target, declaration_of, known_run, save_item,
 };
-use crate::choice::{Choice, RunChoice};
 use crate::cost::WRITE_COST;
 use crate::error::{Failure, FieldSource, Reason, truncated};
 use crate::events::EventId;
@@ -91,7 +90,6 @@ pub(super) fn start_items(
         return Ok(start_undo_tasks(apply, run)?);
     }
     if run.is_abandoning() && is_erased(apply, run) {
-        (apply.on_step)(Choice::Run(run.key.number, RunChoice::SkipItems));
         run.total = Some(run.started);
         return Ok(());
     }
@@ -106,14 +104,12 @@ fn start_from_template(
     template: Template<'_>,
     create: CreateChild,
 ) -> Result<(), Failure> {
-    (apply.on_step)(Choice::Run(run.key.number, RunChoice::CountItems));
     let items = count_items(apply, run, template)?;
     for _ in 0..apply.db.limits().max_items_per_step {
         if !run.can_start() {
             break;
         }
         admit_item(apply, run)?;
-        (apply.on_step)(Choice::Run(run.key.number, RunChoice::StartItem));
         let item = run.next_item(items.item(run.started));
         match &template.declared.work {
             Work::Task(_) => start_task(apply, run, item, template, 0),

@@ -7,7 +7,6 @@ use quorate_replica::request::TraceParent;
 use serde::{Deserialize, Serialize};
 
 use crate::chart::Outgoing;
-use crate::choice::{InstanceName, MessageName};
 use crate::events::{Address, Details, Origin, Signature};
 
 /// An event from a `send`, or a deferred event, with the data needed to deliver and record it.
@@ -53,18 +52,6 @@ impl From<Signature<'_>> for Signed {
 }
 
 impl Message {
-    pub(crate) fn name(&self, is_blocked: bool) -> MessageName<'_> {
-        let Outgoing { machine, id, event, data, .. } = &self.event;
-        MessageName {
-            sender: self.origin().map(|origin| (origin.instance.name(), origin.revision)),
-            receiver: InstanceName { machine, id },
-            event,
-            data: data.as_deref(),
-            time_ms: self.time_ms,
-            is_blocked,
-        }
-    }
-
     pub(crate) fn origin(&self) -> Option<&Origin> {
         if let Sender::Instance { origin, .. } = &self.sender { Some(origin) } else { None }
     }

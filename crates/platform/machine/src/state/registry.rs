@@ -22,7 +22,6 @@ use super::view::View;
 use crate::access::{Access, Principals};
 use crate::catalog::DefineOutcome;
 use crate::catalog::Machine;
-use crate::choice::Choice;
 use crate::deployment::{Defined, FileFinding, check_definitions};
 use crate::instance::{Apply, Database, publish_notices};
 use crate::limits::Limits;
@@ -92,8 +91,9 @@ pub trait StateObserver: Send + Sync {
     fn changed(&self, _view: &View, _topics: &[Topic]) {}
     /// Called after the whole state was replaced, as by a snapshot. Any topic may have changed.
     fn replaced(&self, _view: &View) {}
-    /// Called for each scheduling decision, such as which background work runs. See [`Choice`].
-    fn chosen(&self, _step: Choice<'_>) {}
+    /// Called during the background work of a machine, before it ends the delay or the lease of a
+    /// task. A test can panic here, to check how a cluster recovers from a panic in such work.
+    fn task_due(&self) {}
 }
 
 /// Observers belong to one node and are not replicated, so a clone does not inherit them.
@@ -211,8 +211,8 @@ impl Registry {
         work: impl FnOnce(&mut Apply<'_>) -> T,
     ) -> T {
         let observers = &self.observers.state;
-        let on_step = &|step: Choice<'_>| observers.iter().for_each(|it| it.chosen(step));
-        work(&mut Apply::new(&mut self.view.db, entry, meter, on_step))
+        let on_task_due = &|| observers.iter().for_each(|it| it.task_due());
+        work(&mut Apply::new(&mut self.view.db, entry, meter, on_task_due))
     }
 
     fn notify_changed(&mut self) {

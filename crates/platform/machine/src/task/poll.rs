@@ -99,16 +99,11 @@ impl TaskWriter<'_> {
 
     /// Starts the task that [`next_task`](Self::next_task) has found, unless its queue has changed
     /// since.
-    pub(crate) fn start(
-        &mut self,
-        poll: &mut Poll<'_>,
-        ready: &Task,
-        location: TaskLocation,
-    ) -> Option<Lease> {
+    pub(crate) fn start(&mut self, poll: &mut Poll<'_>, ready: &Task, location: TaskLocation) {
         let running = self.read().with_new_lease(ready, poll);
         let source = &mut poll.sources[location.source];
         if self.tasks.queue(source.queue).changed != source.changed {
-            return None;
+            return;
         }
         let position =
             self.write_task_of_key(Some(ready), Some(&running), Some(location.key_state));
@@ -130,10 +125,8 @@ impl TaskWriter<'_> {
             queue.last_start = source.last_start;
         }
 
-        let lease = running.lease().expect("it was just granted");
-        poll.leases.push(lease);
+        poll.leases.push(running.lease().expect("it was just granted"));
         poll.bytes += running.bytes_of(Part::Input) + running.bytes_of(Part::Progress);
-        Some(lease)
     }
 }
 

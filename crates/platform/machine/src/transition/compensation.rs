@@ -9,7 +9,6 @@ use quorate_definition::task::TaskEvent;
 use super::timers::load_current;
 use super::write::write_decided;
 use crate::chart::Cause;
-use crate::choice::{Choice, InstanceChoice, InstanceName};
 use crate::instance::{Apply, Instance, block_step, save_without_revision};
 use crate::invocation::{begin_undo, decide_transition, finish_compensation};
 use crate::job::Step;
@@ -21,8 +20,6 @@ pub(crate) fn compensate_newly_due(apply: &mut Apply<'_>) {
         if apply.meter.is_exhausted() {
             break;
         }
-        let name = InstanceName { machine: &machine, id: &id };
-        (apply.on_step)(Choice::Instance(name, InstanceChoice::CatchUp));
         load_current(apply, &machine, &id);
     }
     // Forget the steps that the loop itself scheduled: they have run, or a wake entry runs them.

@@ -10,7 +10,6 @@ use quorate_api::proposal::Expect;
 
 use super::write::write_transition;
 use crate::chart::{Cause, Decision, Trigger, fire};
-use crate::choice::Choice;
 use crate::error::Reason;
 use crate::events::Address;
 use crate::events::Details;
@@ -75,7 +74,6 @@ fn offer_event(apply: &mut Apply<'_>, instance: &mut Instance<'_>, offer: Offer)
 pub(crate) fn drop_deferred(apply: &mut Apply<'_>, receiver: &Address) {
     while let Some(message) = pop_deferred(apply, receiver.created) {
         if message.origin().is_some() && !message.is_cancellation() {
-            (apply.on_step)(Choice::Bounce(message.name(false)));
             return_later(
                 apply,
                 message,

@@ -7,7 +7,6 @@ use quorate_api::incident::WorkKind;
 use super::timers::{check_caught_up, load_current};
 use super::write::write_transition;
 use crate::chart::{ALWAYS, AwaitedLimits, Cause, Macrostep, Mode, StateChange};
-use crate::choice::{Choice, InstanceChoice, InstanceName};
 use crate::cost::LOOKUP_COST;
 use crate::error::Reason;
 use crate::events::Details;
@@ -24,15 +23,12 @@ pub(crate) fn serve_queue(apply: &mut Apply<'_>, machine: &Arc<str>, limit: Limi
         admissible_head(apply.db, apply.db.catalog.get(machine)?, &limit)
     };
     while let Some(waiter) = head(apply) {
-        let name = InstanceName { machine, id: &waiter.id };
-        (apply.on_step)(Choice::Instance(name, InstanceChoice::CatchUp));
         let instance = load_current(apply, machine, &waiter.id);
         // An overdue timer may just have taken the instance out of the queue.
         let instance = instance.filter(|_| head(apply).as_ref() == Some(&waiter));
         let is_behind = |it: &Instance<'_>| check_caught_up(it, apply.entry.timestamp_ms).is_err();
         let must_yield = instance.as_ref().is_some_and(is_behind);
         if let Some(mut instance) = instance.filter(|_| !must_yield) {
-            (apply.on_step)(Choice::Instance(name, InstanceChoice::Dequeue));
             take_always(&mut apply.with_trace(instance.queued_trace()), &mut instance);
         }
         if must_yield || apply.meter.is_exhausted() {

@@ -9,7 +9,6 @@ use super::propose::{create_instance, not_found};
 use super::timers::{CaughtUp, catch_up, load_current};
 use super::write::write_decided;
 use crate::blocked::{BlockHandle, Subject};
-use crate::choice::{Choice, InstanceChoice, RunChoice};
 use crate::error::{Applied, Failure, Reason};
 use crate::events::Details;
 use crate::instance::{
@@ -52,11 +51,9 @@ fn take_outcome(apply: &mut Apply<'_>, run: Run) -> Option<Reason> {
 /// Runs [`Job::AdvanceRun`]: catches up the parent, then starts, cancels or finishes the run.
 pub(crate) fn advance_run(apply: &mut Apply<'_>, key: RunKey, block: Option<BlockHandle>) {
     let Some(run) = Run::read(&apply.db.storage, key, apply.meter) else { return };
-    (apply.on_step)(Choice::Instance(run.parent().name(), InstanceChoice::CatchUp));
     let caught_up = catch_up(apply, &run.parent().machine, &run.parent().id);
     // Read the run again, because catching up the parent may have fired a timer that closed it.
     let Some(mut run) = Run::read(&apply.db.storage, key, apply.meter) else { return };
-    (apply.on_step)(Choice::Run(key.number, RunChoice::Advance));
     if run.begin_job(block)
         && let Ok(caught_up) = caught_up
     {
@@ -84,8 +81,7 @@ pub(crate) fn report_child(
     report: Box<ChildReport>,
     block: Option<BlockHandle>,
 ) -> bool {
-    let ChildReport { child, parent, item, .. } = &*report;
-    (apply.on_step)(Choice::Run(item.run.number, RunChoice::TakeReport(item.index)));
+    let ChildReport { child, parent, .. } = &*report;
     let result = apply.in_machine(&parent.machine, |apply| {
         let outcome = reported_outcome(apply, &report)?;
         catch_up(apply, &parent.machine, &parent.id)?;
@@ -113,7 +109,6 @@ pub(crate) fn report_child(
 /// Runs [`Job::CancelChild`]: sends a child its cancel event, or abandons it if there is none.
 pub(crate) fn cancel_child(apply: &mut Apply<'_>, key: ItemKey) {
     let Some(cancellation) = cancellation_of(apply, key) else { return };
-    (apply.on_step)(Choice::Run(key.run.number, RunChoice::CancelChild(key.index)));
     let result = apply
         .in_machine(&cancellation.machine, |apply| ask_child_to_stop(apply, key, &cancellation));
     settle_cancellation(apply, key, result);
@@ -163,11 +158,9 @@ pub(crate) fn abandon_child(apply: &mut Apply<'_>, machine: &str, id: &str) -> A
 /// Continues an operator's retry of a failed item, which had to wait, for example for the quota.
 pub(crate) fn continue_retry(apply: &mut Apply<'_>, key: ItemKey) {
     let parent = known_run(apply, key.run).parent().clone();
-    (apply.on_step)(Choice::Instance(parent.name(), InstanceChoice::CatchUp));
     if let Ok(caught_up) = catch_up(apply, &parent.machine, &parent.id)
         && is_retry_waiting(apply, key)
     {
-        (apply.on_step)(Choice::Run(key.run.number, RunChoice::RetryItem(key.index)));
         // Pass `rerun: true`: a retry waits only if it was allowed to repeat the work.
         repair_item(apply, caught_up.with(key), &RepairAction::Retry { rerun: true })
             .expect("a failure becomes an incident");

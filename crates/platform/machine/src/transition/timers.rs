@@ -12,7 +12,6 @@ use super::queue::take_always;
 use super::write::{write_deletion, write_transition};
 use crate::blocked::BlockHandle;
 use crate::chart::{Cause, Expiry, RunningTimer, Trigger, timers};
-use crate::choice::{Choice, InstanceChoice, InstanceName};
 use crate::cost::{MACROSTEP_BUDGET, SEEK_COST, WRITE_COST};
 use crate::error::Reason;
 use crate::events::{Address, Details};
@@ -63,19 +62,6 @@ impl<T> Deref for CaughtUp<T> {
 impl<T> DerefMut for CaughtUp<T> {
     fn deref_mut(&mut self) -> &mut T {
         &mut self.0
-    }
-}
-
-fn retry_of<'a>(instance: &'a Instance<'_>, step: Step) -> InstanceChoice<'a> {
-    match step {
-        Step::Timer(id) => {
-            let timer = instance.definition.timer(id);
-            let state = timer.state.map_or("", |state| instance.definition.state_name(state));
-            InstanceChoice::RetryTimer { state, name: &timer.name }
-        }
-        Step::Compensation => InstanceChoice::RetryCompensation,
-        Step::Always => InstanceChoice::RetryAlways,
-        Step::Cancel => InstanceChoice::RetryCancel,
     }
 }
 
@@ -159,13 +145,7 @@ fn fire_expired<'a>(apply: &mut Apply<'_>, mut instance: Instance<'a>) -> Option
             pause_new_timers(apply, &mut instance);
             break;
         }
-        is_loop |= fired >= MAX_TIMERS_IN_A_ROW;
-        if !is_loop && spent > budget.min(MACROSTEP_BUDGET) {
-            is_loop = true;
-            let name = InstanceName { machine: instance.definition.name(), id: instance.id };
-            let choice = InstanceChoice::PauseEarly { steps: fired - 1 };
-            (apply.on_step)(Choice::Instance(name, choice));
-        }
+        is_loop |= fired >= MAX_TIMERS_IN_A_ROW || spent > budget.min(MACROSTEP_BUDGET);
         let record = &mut instance.record;
         let timer = record.timers.first().copied().filter(|timer| timer.at_ms <= now_ms);
         let next_ms = timer.map_or(now_ms, |timer| timer.at_ms);
@@ -302,7 +282,6 @@ pub(crate) fn fire_due_timers(apply: &mut Apply<'_>, machine: &str) {
         .min(apply.meter.budget().div_ceil(WRITE_COST));
     for id in apply.db.instances_due(machine, apply.entry.timestamp_ms, max) {
         let id = text_of(&id);
-        (apply.on_step)(Choice::Instance(InstanceName { machine, id }, InstanceChoice::Wake));
         load_current(apply, machine, id);
         if apply.meter.is_exhausted() {
             return;
@@ -312,7 +291,6 @@ pub(crate) fn fire_due_timers(apply: &mut Apply<'_>, machine: &str) {
 
 /// Runs [`Job::RetryStep`](crate::job::Job::RetryStep): retries an instance's blocked transition.
 pub(crate) fn retry_step(apply: &mut Apply<'_>, address: &Address, block: BlockHandle) {
-    (apply.on_step)(Choice::Instance(address.name(), InstanceChoice::CatchUp));
     let now_ms = apply.entry.timestamp_ms;
     let Some(instance) =
         &mut load_current_at(apply, address).filter(|it| check_caught_up(it, now_ms).is_ok())
@@ -321,7 +299,6 @@ pub(crate) fn retry_step(apply: &mut Apply<'_>, address: &Address, block: BlockH
     };
     // Catching up may have fired a timer that left the state, which removes the blocked step.
     let Some(BlockedStep { step, timer, .. }) = instance.step_blocked_by(block) else { return };
-    (apply.on_step)(Choice::Instance(address.name(), retry_of(instance, step)));
     match step {
         Step::Timer(_) => fire_timer(apply, instance, timer.expect("the step is a timer"), false),
         Step::Compensation => compensate(&mut apply.with_entry(&apply.anonymous_entry()), instance),

@@ -2,7 +2,6 @@
 
 use super::current_task;
 use super::report::end_attempt;
-use crate::choice::Choice;
 use crate::instance::Apply;
 use crate::task::{Ending, QueueId, TIMED_STATUSES};
 
@@ -35,7 +34,7 @@ fn expire_task(apply: &mut Apply<'_>, number: u64) {
     if apply.tasks_mut().postpone_expiry(&task) {
         return;
     }
-    (apply.on_step)(Choice::Expire(number));
+    (apply.on_task_due)();
     // If the task's instance cannot catch up in this entry, leave the task due for a later one.
     let Ok(Some(task)) = current_task(apply, task) else { return };
     if let Some(failure) = apply.tasks_mut().expire(&task) {

@@ -7,7 +7,6 @@ use quorate_api::task::{Lease, ReportStatus};
 use super::expiry::catch_up_queues;
 use super::report::apply_report;
 use super::{current_task, task_meter};
-use crate::choice::Choice;
 use crate::error::Reason;
 use crate::instance::Apply;
 use crate::task::{LeaseRequest, QueueId, Report, TaskReply};
@@ -58,13 +57,8 @@ fn start_tasks(
 ) -> Vec<Lease> {
     let mut poll = apply.tasks().begin_poll(request, allowances, apply.entry.epoch);
     while let Some((task, location)) = apply.tasks_mut().next_task(&mut poll) {
-        (apply.on_step)(Choice::Consider(task.number));
         match current_task(apply, task) {
-            Ok(Some(task)) => {
-                if let Some(lease) = apply.tasks_mut().start(&mut poll, &task, location) {
-                    (apply.on_step)(Choice::Start(lease));
-                }
-            }
+            Ok(Some(task)) => apply.tasks_mut().start(&mut poll, &task, location),
             Ok(None) => {}
             // Skip the queue: its first task's instance must catch up, and no task may overtake.
             Err(_) => poll.skip_queue(&location),

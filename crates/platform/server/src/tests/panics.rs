@@ -12,7 +12,6 @@ use quorate::{Context, Proposal, ProposeError, RequestId};
 use quorate_api::diagnosis::{FindingCode, findings};
 use quorate_api::task::{LeasedTask, ReportStatus};
 use quorate_client::{Client, ClientConfig, Endpoint};
-use quorate_machine::Choice;
 use quorate_machine::{Command, Limits, Registry, Reply, StateObserver, View};
 use quorate_store::LsmStore;
 use serde_json::json;
@@ -28,8 +27,8 @@ impl StateObserver for Bug {
         assert!(view.instance("lifecycle", "poison").is_err(), "planted in a command");
     }
 
-    fn chosen(&self, step: Choice<'_>) {
-        assert!(!matches!(step, Choice::Expire(_)), "planted in background work");
+    fn task_due(&self) {
+        panic!("planted in background work");
     }
 }
 

@@ -59,7 +59,7 @@ impl View {
                 .filter(|it| !self.db.events.was_purged(storage, &it.subject.instance));
             let entry = &Context::new(EntryId::default(), self.db.now_ms());
             let (db, meter) = (&mut self.db.clone(), &Meter::default());
-            let apply = &mut Apply::new(db, entry, meter, &|_| {});
+            let apply = &mut Apply::new(db, entry, meter, &|| {});
             let mut incidents = Vec::new();
             for incident in shown {
                 // End the page early if evaluating the incidents' inputs has used up the budget.

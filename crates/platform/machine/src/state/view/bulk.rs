@@ -65,7 +65,7 @@ impl View {
             db.tasks.advance(entry, db.test_clock, false);
             db.events.begin(entry);
             let meter = &Meter::default();
-            let apply = &mut Apply::new(db, entry, meter, &|_| {});
+            let apply = &mut Apply::new(db, entry, meter, &|| {});
             // `earlier` comes from the client, so ignore it if it names another machine.
             let earlier = earlier.filter(|job| *job.machine == *machine);
             let mut job = earlier.map_or_else(|| begin_job(apply, 0, &operation), Ok)?;

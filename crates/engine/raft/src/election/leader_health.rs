@@ -176,12 +176,10 @@ impl Raft {
     }
 
     /// A voter that holds all committed entries and whose disk is at least twice as fast as this
-    /// node's.
+    /// node's. Priority 0 is no obstacle, because every node that has failed as leader reports it.
     fn node_with_faster_disk(&self, leader: &Leader) -> Option<NodeId> {
         let own_ticks = self.own_disk_ticks();
-        self.best_successor(leader, |_, health| {
-            2 * u64::from(health.disk_ticks) <= own_ticks && health.priority > 0
-        })
+        self.best_successor(leader, |_, health| 2 * u64::from(health.disk_ticks) <= own_ticks)
     }
 
     /// A voter to hand over to, if this node's storage is damaged. Voters with damaged storage are

@@ -71,8 +71,9 @@ impl Raft {
     }
 
     /// Checks the requested successor `to`, which may be this node, or chooses one. The choice
-    /// prefers voters that can take over now, then those that are neither in cooldown nor at priority
-    /// 0, then those that have caught up in applying, the longest log and the most recent response.
+    /// prefers voters that can take over now, then those that respond and are neither in cooldown nor
+    /// at priority 0, then those that have caught up in applying, the longest log and the most recent
+    /// response.
     pub(crate) fn choose_successor(&self, to: Option<NodeId>) -> Result<NodeId, AdminRefusal> {
         let RoleState::Leader(leader) = &self.role else {
             return Err(AdminRefusal::NotLeader { leader: self.leader() });
@@ -103,7 +104,8 @@ impl Raft {
             let silent = std::cmp::Reverse(progress.silent_ticks);
             let id = std::cmp::Reverse(**node);
             let applied = progress.applied().min(self.health.recent.commit);
-            let is_willing = progress.health.is_none_or(|it| it.priority > 0 && !it.in_cooldown);
+            let is_willing = progress.health.is_none_or(|it| it.priority > 0 && !it.in_cooldown)
+                && progress.silent_ticks <= self.config.heartbeat_ticks.saturating_mul(2);
             (self.can_take_over(leader, **node), is_willing, applied, progress.matched, silent, id)
         };
         leader.peers.iter().filter(is_fit).max_by_key(rank).map(|(node, _)| *node)

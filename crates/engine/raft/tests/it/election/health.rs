@@ -85,6 +85,16 @@ fn s6_2_leader_with_slow_disk_yields() {
     );
 }
 
+/// After a few transient faults, all followers can report priority 0.
+#[test]
+fn leader_with_slow_disk_yields_even_to_priority_zero() {
+    let mut cluster = with_priorities([100, 0, 0]);
+    cluster.elect(1);
+    cluster.tick(4);
+    load(&mut cluster, 60, &[1], 5);
+    assert_eq!(yield_reasons(&cluster, 1), ["the local disk is slower than those of the peers"]);
+}
+
 /// Regression test: a leader must not send a due heartbeat after it has stepped down in the same
 /// turn. Here the leader steps down immediately because its removal is committed, its disk is slow,
 /// and a successor is up to date.
@@ -396,6 +406,18 @@ fn transfer_prefers_a_voter_that_has_not_failed_as_leader() {
     cluster.step(leader, Input::Transfer { ticket: 5, to: None });
     cluster.settle();
     assert_eq!(cluster.leaders(), [if leader == 2 { 3 } else { 2 }]);
+}
+
+#[test]
+fn transfer_prefers_priority_zero_to_a_voter_that_has_fallen_silent() {
+    let mut cluster = with_priorities([100, 100, 0]);
+    cluster.elect(1);
+    cluster.tick(4);
+    cluster.crash(2);
+    cluster.tick(7);
+    cluster.step(1, Input::Transfer { ticket: 5, to: None });
+    cluster.settle();
+    assert_eq!(cluster.leaders(), [3]);
 }
 
 /// A sole voter has no competitor, so neither jitter nor its priority delays its election.

@@ -106,7 +106,7 @@ fn flatten_schemas(schemas: &mut Value) {
         }
     }
     for (name, variant) in named_variants {
-        debug_assert!(schemas.get(&name).is_none(), "two schemas are named {name}");
+        assert!(schemas.get(&name).is_none(), "two schemas are named {name}");
         schemas[name] = variant;
     }
 }

@@ -120,7 +120,7 @@ impl<D: Disk + Clone> Transfers<D> {
             Ok(found) => Ok(input(found)),
             Err(cause) if self.is_on_disk || matches!(cause, LogError::Corrupt { .. }) => {
                 Err(Failure::transient(
-                    "cannot send a snapshot to a peer",
+                    "cannot read the snapshot that a peer needs",
                     cause,
                     input(Chunk::Damaged),
                 ))

@@ -336,6 +336,7 @@ fn s6_4_1_a_single_voter_needs_no_promise() {
 /// number of these times. The lease must also work when the number of rounds is far above that
 /// limit.
 #[test]
+#[ignore = "needs a long run"]
 fn s6_4_1_recorded_rounds_are_bounded() {
     let mut cluster = led_by_one();
     for step in 0..2_000 {

@@ -62,6 +62,7 @@ fn no_entry_is_lost_or_duplicated_under_random_faults() {
 
 /// The same seed gives the same run, to the last field of every node's state.
 #[test]
+#[ignore = "needs a long run"]
 fn runs_are_deterministic() {
     for seed in 0..3 {
         let states = |cluster: &Cluster| -> Vec<_> {

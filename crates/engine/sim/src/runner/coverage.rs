@@ -74,7 +74,7 @@ const CONSEQUENCES: [&str; 131] = [
     "real store: power lost in a commit",
     "real store: power lost in a merge",
     "store: damage failed a read",
-    "cannot send a snapshot to a peer",
+    "cannot read the snapshot that a peer needs",
     "store: damage stopped apply",
     "store: damage left after the faults",
     "store: false report of damage",

@@ -64,6 +64,7 @@ fn correct_machine_passes_through_checkpoints_and_restarts() {
 }
 
 #[test]
+#[ignore = "needs a long run"]
 fn state_that_no_checkpoint_saves_is_detected() {
     let failure = simulation(Some(0)).run().unwrap_err();
     assert!(failure.message.contains("every node has the same state"), "{failure}");

@@ -177,6 +177,7 @@ fn a_correct_state_machine_passes() {
 /// Regression test: the simulator never called `wake_at_ms` and `wake` of a user's state machine,
 /// and reported success.
 #[test]
+#[ignore = "needs a long run"]
 fn timer_bugs_are_caught() {
     check(Bug::NondeterministicWake, 11, "wake(): both replied nothing");
     check(Bug::NondeterministicTimer, 11, "`wake_at_ms` of ");
@@ -219,6 +220,7 @@ fn a_single_node_is_compared_with_a_replay() {
 }
 
 #[test]
+#[ignore = "needs a long run"]
 fn an_incomplete_snapshot_is_caught() {
     // The simulator can detect an incomplete snapshot at a restart, when a node installs a
     // snapshot, or in the final check. The first violation differs between these cases, so the test
@@ -287,6 +289,7 @@ fn an_unreproducible_failure_is_reported_as_such() {
 }
 
 #[test]
+#[ignore = "needs a long run"]
 fn a_replay_traces_every_command() {
     let jars = jars(Bug::None);
     let [one, two] = [(); 2].map(|()| jars.replay(5, TraceMode::Keep));

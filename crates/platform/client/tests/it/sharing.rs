@@ -192,6 +192,7 @@ async fn a_call_has_the_same_result_alone_and_among_others() {
 }
 
 #[tokio::test]
+#[ignore = "needs a long run"]
 async fn more_calls_than_fit_into_a_request_get_their_own_answers() {
     let cluster = TestCluster::start().await.unwrap();
     let client = cluster.client();

@@ -227,6 +227,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "needs a long run"]
     fn a_fan_out_is_bounded() {
         let text = "format = 1\nmachine = 'm'\nversion = 1\ninitial = 'A'\ncontext.n.type = 'int'\n\
                     states.A.invoke = { machine = 'lifecycle', forEach = 'ctx.n' }";

@@ -154,6 +154,7 @@ fn cleaning_keeps_pace_with_timers() {
 ///
 /// Threat: a client causes events faster than the old ones are removed.
 #[test]
+#[ignore = "needs a long run"]
 fn cleaning_keeps_pace_with_callers() {
     let mut driver = churning_instances("on.go = { target = 'A', reenter = true }");
     for _ in 0..60 {

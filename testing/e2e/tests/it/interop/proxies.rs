@@ -173,8 +173,7 @@ fn batches_through_haproxy() {
     Proxy::haproxy(single_node()).check_batches(&[]);
 }
 
-/// Caddy 2.11 discards part of the request body once the response has begun
-/// (`findings/proxies-drop-request-body.sh`).
+/// Caddy 2.11 discards part of the request body once the response has begun.
 #[test]
 #[ignore = "needs Caddy and python3"]
 fn batches_through_caddy() {

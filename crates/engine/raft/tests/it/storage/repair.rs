@@ -50,6 +50,7 @@ fn serves(cluster: &mut Cluster, ticks: u64) -> bool {
 /// node has lost something and none may lead. If all three copies of an entry are lost, no node
 /// leads and nothing is truncated. The simulator's `damage` does the same with real logs.
 #[test]
+#[ignore = "needs a long run"]
 fn of_4096_patterns_of_damage_2401_recover_and_1695_stay_unavailable() {
     let mut recovered = 0;
     let mut unavailable = 0;

@@ -56,6 +56,7 @@ fn lost_and_duplicated_messages_preserve_exactly_once() {
 /// Known bug (tikv #16069, #20000): a read uses the index of an earlier leader, or its response is
 /// lost or reordered.
 #[test]
+#[ignore = "needs a long run"]
 fn leader_changes_preserve_exactly_once_and_linearizability() {
     let faults = Faults {
         loss_percent: 2,

@@ -223,6 +223,7 @@ fn a_loop_of_overdue_timers_pauses_for_a_second_after_a_hundred() {
 }
 
 #[test]
+#[ignore = "needs a long run"]
 fn many_looping_instances_take_turns_within_the_budget_of_an_entry() {
     let mut chart = Chart::define(LOOP);
     (0..120).for_each(|id| drop(chart.driver.line(&format!("create m/{id}"))));

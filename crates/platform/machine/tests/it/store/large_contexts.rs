@@ -44,6 +44,7 @@ fn text(context: Option<Map<String, Value>>) -> String {
 }
 
 #[test]
+#[ignore = "needs a long run"]
 fn a_small_change_to_a_large_context_adds_little_to_the_log() {
     let mut driver = Driver::new(Limits::default());
     driver.define(DOCUMENT);

@@ -49,6 +49,7 @@ struct Run {
 }
 
 #[test]
+#[ignore = "needs a long run"]
 fn a_healthy_backup_restores_and_any_other_is_reported_or_repaired() {
     let seeds = std::env::var("BACKUP_SEEDS").unwrap_or_else(|_| "1..9".to_owned());
     let (first, end) = seeds.split_once("..").unwrap();

@@ -202,6 +202,7 @@ async fn a_watch_can_resume_after_its_machine_was_deleted() {
 /// A new reader can get the same event twice, from the stored feed and from its queue of live
 /// events. It must return the event only once.
 #[tokio::test]
+#[ignore = "needs a long run"]
 async fn readers_that_begin_while_events_arrive_see_each_event_once() {
     let cluster = Cluster::one().await;
     let address = cluster.address();

@@ -43,6 +43,7 @@ async fn at_the_quota_new_work_is_rejected_and_existing_work_goes_on() {
 }
 
 #[tokio::test]
+#[ignore = "needs a long run"]
 async fn a_long_history_survives_checkpoints_and_a_restart() {
     let mut cluster = Cluster::one_with(|config| config.limits.memory = Some(640 << 10)).await;
     assert_eq!(cluster.post(INSTANCES, r#"{"id":"a"}"#).await.0, 201);

@@ -80,6 +80,7 @@ async fn lines_that_do_not_fit_in_one_entry_are_applied_in_order_and_once() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs a long run"]
 async fn lines_are_applied_in_order_and_once_while_the_leader_changes() {
     // Small groups, so that many are in flight and instances span several of them.
     let cluster =

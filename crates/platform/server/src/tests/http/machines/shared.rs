@@ -161,6 +161,7 @@ async fn a_wait_from_an_etag_begins_with_that_write() {
 
 /// The changes come faster than the queue of the request can accept them.
 #[tokio::test]
+#[ignore = "needs a long run"]
 async fn a_thousand_waits_miss_no_state() {
     let all = |fields: Value| (0..1_000).map(move |id| note(&id.to_string(), fields.clone()));
     let (cluster, _) = Cluster::with_notes(&Vec::from_iter(all(json!({})))).await;

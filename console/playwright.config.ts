@@ -10,11 +10,6 @@ export default defineConfig({
   workers: 3,
   forbidOnly: !!process.env.CI,
   reporter: "list",
-  // Single sign-on needs a server with its integrations, which `cargo demo` leaves out.
-  projects: [
-    { name: "console", testIgnore: "sign-in.spec.ts" },
-    { name: "sign-in", testMatch: "sign-in.spec.ts" },
-  ],
   use: {
     viewport: { width: 1440, height: 900 },
     // Without a GPU, each frame of an animation costs CPU time.

@@ -9,8 +9,8 @@ use quorate_api::instance::Instance;
 use quorate_machine::task::{Operation, TaskCommand, TaskReply};
 use quorate_machine::{
     AppendCommand, BulkAction, BulkCommand, BulkJob, ClockCommand, Command, EventFilter, Expect,
-    Filter, ImportCommand, Limits, MAX_FEATURE_LEVEL, QueryError, Registry, Reply, StorageChange,
-    Transacted, View,
+    Filter, ImportCommand, Limits, LogPosition, MAX_FEATURE_LEVEL, QueryError, Registry, Reply,
+    StorageChange, Transacted, View,
 };
 use quorate_raft::types::EntryId;
 use quorate_replica::state_machine::{Codec, Context, OnDisk, StateMachine};
@@ -25,7 +25,7 @@ use crate::ledger::Ledger;
 use crate::run::{Cost, Measure};
 use crate::setup::{Scope, Setup};
 use crate::turns::Turns;
-use crate::twin::{Twin, check_as_transaction};
+use crate::twin::{Twin, check_as_transaction, instances};
 use crate::{census, clock};
 
 const ATOMIC: &str = "a transaction is applied wholly or not at all";
@@ -40,6 +40,9 @@ const MAX_BULK_DELETIONS: usize = 5_000;
 
 /// Machines that are still busy after this many transitions are taken to be in a loop.
 const MAX_TRANSITIONS_TO_SETTLE: u64 = 100;
+
+/// Machines that are still busy after this many wake entries lose the instances that have timers.
+const MAX_ENTRIES_WITH_TIMERS: usize = 200;
 
 /// Enough to work off the backlog of a loop, one job per entry.
 const MAX_ENTRIES_TO_SETTLE: usize = 3_000;
@@ -296,7 +299,7 @@ impl Checked {
     /// after a while this purges each instance that still moves, as an operator would.
     fn work_off_backlog(&mut self, mut now_ms: u64) -> Result<bool, Violation> {
         let max_transitions = self.registry.activity().transitions + MAX_TRANSITIONS_TO_SETTLE;
-        for _ in 0..MAX_ENTRIES_TO_SETTLE {
+        for entries in 1..=MAX_ENTRIES_TO_SETTLE {
             let horizon_ms = now_ms + self.limits.retry_pause_ms;
             let Some(at_ms) = self.registry.wake_at_ms().filter(|at_ms| *at_ms <= horizon_ms)
             else {
@@ -304,11 +307,17 @@ impl Checked {
             };
             now_ms = at_ms.max(now_ms + 1);
             let is_loop = self.registry.activity().transitions > max_transitions;
-            let before = is_loop.then(|| revisions(&self.registry));
+            let feed_end = self.registry.feed_end().map(|end| end.log).unwrap_or_default();
             self.wake(self.next_entry(now_ms))?;
-            let Some(before) = before else { continue };
-            for (machine, id, _) in revisions(&self.registry).difference(&before) {
-                let (machine, id) = ((*machine).to_owned(), id.clone());
+            let mut restless =
+                if is_loop { changed_since(&self.registry, feed_end) } else { BTreeSet::new() };
+            // Many repeating timers leave no pause, even if they take no transition.
+            if entries.is_multiple_of(MAX_ENTRIES_WITH_TIMERS) {
+                let all = MACHINES.into_iter().flat_map(|it| instances(&self.registry, it));
+                restless
+                    .extend(all.filter(|it| !it.timers.is_empty()).map(|it| (it.machine, it.id)));
+            }
+            for (machine, id) in restless {
                 self.send(&Command::Purge {
                     machine,
                     id,
@@ -584,16 +593,17 @@ impl Checked {
     }
 }
 
-/// The machine, the id and the revision of each instance.
-fn revisions(view: &View) -> BTreeSet<(&'static str, String, u64)> {
-    let rows = |machine| {
-        let rows = crate::all_pages(|cursor| {
-            let page = view.list(machine, &Filter::default(), 1_000, cursor).ok()?;
-            Some((page.instances, page.cursor))
-        });
-        rows.into_iter().map(move |it| (machine, it.id, it.revision))
+/// The machine and the id of each instance that may have changed after `position` in the feed.
+fn changed_since(view: &View, position: LogPosition) -> BTreeSet<(String, String)> {
+    let Ok(page) = view.feed_after(position, &EventFilter::default(), usize::MAX) else {
+        // A tiny feed has evicted the events.
+        let all = MACHINES.into_iter().flat_map(|machine| instances(view, machine));
+        return all.map(|it| (it.machine, it.id)).collect();
     };
-    MACHINES.into_iter().flat_map(rows).collect()
+    let changed = page.events.iter().filter(|it| MACHINES.contains(&&*it.machine));
+    let changed: BTreeSet<_> =
+        changed.map(|it| (it.machine.to_string(), it.id.to_string())).collect();
+    changed.into_iter().filter(|(machine, id)| view.instance(machine, id).is_ok()).collect()
 }
 
 /// The machine and the id that a step of a transaction names.

@@ -177,6 +177,8 @@ pub(crate) struct Clients {
     previous: Option<Intent>,
     /// How many more times `previous` is sent. Such bursts fill buffers and queues to their limits.
     repetitions: u64,
+    /// Whether the workers take a break.
+    is_idle: bool,
     leases: BTreeMap<String, Vec<Lease>>,
 }
 
@@ -213,6 +215,14 @@ impl Clients {
             if let Some(found) = rng.pick(&page.map_or(Vec::new(), |page| page.instances)) {
                 intent.id.clone_from(&found.id);
             }
+        }
+        // Keys compete only in a backlog, so the workers take a break now and then.
+        self.is_idle ^=
+            setup.has(Feature::FlowControl) && rng.chance(if self.is_idle { 30 } else { 10 });
+        if self.is_idle
+            && matches!(intent.kind, Kind::Poll | Kind::ReportComplete | Kind::ReportFail)
+        {
+            intent.kind = Kind::ProposeEvent;
         }
         if setup.seeks_work && rng.chance(800) {
             intent.aim_at_work(view, rng);

@@ -658,14 +658,16 @@ impl Generator<'_> {
             let transitions = self.transitions(chart, None);
             timers.push(Timer { name: "remind", schedule: self.schedule(), transitions });
         }
-        if self.rng.chance(100) {
+        if self.rng.chance(if self.setup.focus.contains(&Feature::Timers) { 400 } else { 100 }) {
             let schedule =
                 pick(self.rng, &[Schedule::Every(1_200), Schedule::EveryByPriority(800)]);
-            timers.push(Timer {
-                name: "tick",
-                schedule,
-                transitions: self.transitions(chart, None),
-            });
+            let mut transitions = self.transitions(chart, None);
+            // This one fails for some contexts and succeeds for others, while its state stays active.
+            if self.rng.chance(400) {
+                let actions = self.actions(vec![Assignment::CountTry]);
+                transitions = vec![Transition { actions, ..Transition::default() }];
+            }
+            timers.push(Timer { name: "tick", schedule, transitions });
         }
         if self.rng.chance(200) {
             let transitions = self.transitions(chart, None);

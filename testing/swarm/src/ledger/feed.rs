@@ -462,6 +462,13 @@ impl Ledger {
         if let Some(account) = self.instances.get_mut(address).filter(|_| kind == WorkKind::Timer) {
             account.timers.note_incident(name, open.is_some());
         }
+        if action == IncidentAction::Retried
+            && kind == WorkKind::Task
+            && self.is_repairing()
+            && self.repairable.iter().all(|it| it.id != id)
+        {
+            self.note_unseen_retry(address);
+        }
         if action != IncidentAction::Raised {
             self.count(Counter::IncidentRepaired);
         }

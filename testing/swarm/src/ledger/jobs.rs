@@ -3,7 +3,7 @@
 use quorate_api::incident::WorkKind;
 use quorate_machine::{BulkJob, Command, RepairAction, Reply, View};
 
-use super::{Case, Check, Ledger, incidents};
+use super::{Address, Case, Check, Ledger, incidents};
 use crate::abstentions::Excuse;
 use crate::checked::starts_job;
 
@@ -27,15 +27,17 @@ impl Ledger {
 
     pub(crate) fn before_wake(&mut self, view: &View) -> Check {
         let command = self.job.as_ref().map(|job| job.command.clone());
-        // If a retried task loses its lease in this entry, its incident returns under the earlier
-        // id, and a running job can retry it again.
-        if self.is_repairing() {
-            let leased = self.tasks.values_mut().filter(|task| task.lease.is_some());
-            for task in leased {
-                self.tally.abstain(Excuse::MayBeRetried, std::mem::take(&mut task.attempts).into());
-            }
-        }
         command.map_or(Ok(()), |command| self.before_job_step(view, &command))
+    }
+
+    /// If a retried task loses its lease, its incident returns under the earlier id, and a running
+    /// job can retry it again in the same entry. The feed does not say which task that is.
+    pub(super) fn note_unseen_retry(&mut self, address: &Address) {
+        let tasks = self.tasks.values_mut().filter(|it| it.lease.is_some() && it.attempts > 0);
+        for task in tasks.filter(|it| self.runs[it.run].parent == *address) {
+            task.attempts = 0;
+            self.tally.abstain(Excuse::MayBeRetried, 1);
+        }
     }
 
     pub(super) fn before_job_step(&mut self, view: &View, command: &Command) -> Check {

@@ -44,6 +44,9 @@ const MAX_TRANSITIONS_TO_SETTLE: u64 = 100;
 /// Machines that are still busy after this many wake entries lose the instances that have timers.
 const MAX_ENTRIES_WITH_TIMERS: usize = 200;
 
+/// Machines that still loop after this many wake entries may create no more instances.
+const MAX_ENTRIES_WITH_CREATIONS: usize = 500;
+
 /// Enough to work off the backlog of a loop, one job per entry.
 const MAX_ENTRIES_TO_SETTLE: usize = 3_000;
 
@@ -316,6 +319,10 @@ impl Checked {
                 let all = MACHINES.into_iter().flat_map(|it| instances(&self.registry, it));
                 restless
                     .extend(all.filter(|it| !it.timers.is_empty()).map(|it| (it.machine, it.id)));
+            }
+            // A message can create its receiver, which sends the next one before it is purged.
+            if is_loop && entries == MAX_ENTRIES_WITH_CREATIONS {
+                self.send(&Command::Watermark { is_reached: true })?;
             }
             for (machine, id) in restless {
                 self.send(&Command::Purge {

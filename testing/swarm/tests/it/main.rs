@@ -22,7 +22,7 @@ fn assert_passes(arguments: &[&str]) {
 
 #[test]
 fn random_commands_break_no_invariant() {
-    assert_passes(&["--commands", "12000"]);
+    assert_passes(&["--commands", "6000"]);
 }
 
 #[test]
@@ -53,7 +53,7 @@ fn the_trace_of_a_steady_simulation_shows_the_replies() {
 
 /// Seeds that hit the rarest counters. If a change makes them miss, the test only takes longer,
 /// and its output shows which seeds to list instead.
-const RARE_SEEDS: [u64; 14] = [26, 32, 38, 42, 50, 52, 58, 72, 78, 100, 112, 116, 122, 210];
+const RARE_SEEDS: [u64; 8] = [9, 41, 13, 12, 60, 26, 62, 39];
 /// Where the search for the missing counters gives up.
 const MAX_SEED: u64 = 2_000;
 

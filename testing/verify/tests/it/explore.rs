@@ -85,8 +85,8 @@ fn snapshots_transfers_and_membership_changes_are_safe() {
     let broken_off = Budgets { crashes: 1, ..ONE_SNAPSHOT };
     for (bounds, states, depth) in [
         (elected(3, 1, broken_off), 1_942, 12),
-        (elected(3, 2, once(ONE_TRANSFER)), 1_635, 15),
-        (elected(3, 2, Budgets { crashes: 1, ..once(ONE_TRANSFER) }), 10_248, 16),
+        (elected(3, 2, once(ONE_TRANSFER)), 1_643, 15),
+        (elected(3, 2, Budgets { crashes: 1, ..once(ONE_TRANSFER) }), 10_280, 16),
         (changing(elected(3, 2, once(ONE_CHANGE)), 0, REMOVE), 31_391, 31),
         (changing(elected(3, 1, ONE_CHANGE), 1, VOTER), 56_128, 38),
         (changing(elected(2, 1, ONE_CHANGE), 1, REPLACE), 295, 25),

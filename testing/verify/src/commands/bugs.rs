@@ -1,7 +1,7 @@
 //! The `bugs` subcommand: builds the checkers with all bug patches applied, switches one bug on at a
 //! time, and checks that the expected check fails.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::{Command, ExitCode};
@@ -51,10 +51,8 @@ pub(crate) fn run(args: &Args) -> anyhow::Result<ExitCode> {
 
     patches.retain(|patch| args.names.is_empty() || args.names.contains(&patch.name));
     let mut programs = BTreeMap::new();
-    for patch in &patches {
-        if !programs.contains_key(&patch.checker) {
-            programs.insert(patch.checker, build(&copy, &target, patch.checker)?);
-        }
+    for checker in patches.iter().map(|patch| patch.checker).collect::<BTreeSet<_>>() {
+        programs.insert(checker, build(&copy, &target, checker)?);
     }
 
     let mut caught = 0;

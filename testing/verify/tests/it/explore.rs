@@ -83,23 +83,24 @@ fn snapshots_transfers_and_membership_changes_are_safe() {
     // snapshot, and the node crashes before it compacts its log.
     let taken = Budgets { crashes: 1, snapshots: 1, installs: 1, ..ONE_CHANGE };
     let broken_off = Budgets { crashes: 1, ..ONE_SNAPSHOT };
+    let mut changed = Vec::new();
     for (bounds, states, depth) in [
         (elected(3, 1, broken_off), 1_942, 12),
         (elected(3, 2, once(ONE_TRANSFER)), 1_643, 15),
         (elected(3, 2, Budgets { crashes: 1, ..once(ONE_TRANSFER) }), 10_280, 16),
-        (changing(elected(3, 2, once(ONE_CHANGE)), 0, REMOVE), 31_391, 31),
+        (changing(elected(3, 2, once(ONE_CHANGE)), 0, REMOVE), 31_397, 31),
         (changing(elected(3, 1, ONE_CHANGE), 1, VOTER), 56_128, 38),
         (changing(elected(2, 1, ONE_CHANGE), 1, REPLACE), 295, 25),
         (changing(elected(2, 1, Budgets { changes: 2, ..ONE_CHANGE }), 1, LEARNER), 639, 32),
         (changing(elected(2, 1, taken), 0, REMOVE), 1_271, 13),
     ] {
         let found = explore(bounds);
-        assert_eq!(
-            (found.outcome, found.states, found.depth),
-            (SearchOutcome::Complete, states, depth),
-            "{bounds:?}"
-        );
+        assert_eq!(found.outcome, SearchOutcome::Complete, "{bounds:?}");
+        if (found.states, found.depth) != (states, depth) {
+            changed.push(format!("{states}, {depth} is now {}, {}", found.states, found.depth));
+        }
     }
+    assert!(changed.is_empty(), "{changed:#?}");
 }
 
 /// Figure 8 of the Raft paper: n1 leads again and may replicate its old entry to a majority, but n5

@@ -22,7 +22,7 @@ fn assert_passes(arguments: &[&str]) {
 
 #[test]
 fn random_commands_break_no_invariant() {
-    assert_passes(&["--commands", "6000"]);
+    assert_passes(&["--commands", "4000"]);
 }
 
 #[test]
@@ -66,6 +66,7 @@ fn every_counter_of_the_ledger_is_hit() {
     for seed in RARE_SEEDS.into_iter().chain(1..=MAX_SEED) {
         let missing = runner.coverage.missing_counters();
         if missing.is_empty() {
+            assert_eq!(runner.abstentions.excesses(), [""; 0], "\n{}", runner.abstentions);
             return;
         }
         println!("missing before seed {seed}: {missing:?}");

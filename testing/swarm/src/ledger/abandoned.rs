@@ -1,6 +1,8 @@
 //! Checks that a run with `abandon` creates all its children, wherever its parent goes. No query
 //! shows such a run once the parent has left its state, so the ledger counts the creations.
 
+use quorate_api::relations::ItemStatus;
+
 use super::{Address, Backlog, Check, Ledger};
 
 const ALL_ITEMS: &str = "a run starts all items that are wanted";
@@ -24,8 +26,11 @@ impl Ledger {
                 continue;
             }
             let created = self.children_by_cause.get(&(run.parent.clone(), run.revision));
+            // Without `failFast`, a run goes on after a child could not be created, and lists that item.
+            let refused = run.items.values().filter(|it| it.status == Some(ItemStatus::NotStarted));
             ensure!(
-                created.copied().unwrap_or(0) >= run.min_children,
+                created.copied().unwrap_or(0) as usize + refused.count()
+                    >= run.min_children as usize,
                 ALL_ITEMS,
                 "children are missing: {created:?} of {} in {run:?}",
                 run.min_children

@@ -42,6 +42,8 @@ pub(crate) enum Subject {
     Timers,
     /// An attempt of a task.
     Attempts,
+    /// A task that is next in line before a poll, or that a poll has started.
+    Flow,
     /// An instance that has joined the queue of a limit.
     Waiters,
     /// A piece of work that waits at rest.
@@ -82,6 +84,8 @@ pub(crate) enum Excuse {
     UnknownPredecessor,
     /// A running repair job may have retried the task within one entry.
     MayBeRetried,
+    /// The tasks of a purged instance keep their keys, but a list does not show them.
+    KeyHiddenByPurge,
     /// The transition may assign the field that selects the queue.
     UnknownKey,
     /// No query shows the items of a deleted instance.
@@ -111,6 +115,7 @@ impl Excuse {
             Excuse::CancellationUnlisted => Subject::Children,
             Excuse::UnknownPredecessor => Subject::Timers,
             Excuse::MayBeRetried => Subject::Attempts,
+            Excuse::KeyHiddenByPurge => Subject::Flow,
             Excuse::UnknownKey => Subject::Waiters,
             Excuse::OwnerDeleted => Subject::Waits,
             Excuse::ImportedRecords | Excuse::RecordTimeReset => Subject::Retention,

@@ -172,14 +172,15 @@ impl Checked {
         if let Some(ledger) = &mut self.ledger {
             ledger.before_command(&self.registry, command)?;
         }
-        let flow = self.flow.as_mut();
-        let queues = flow.map(|it| it.before_command(&self.registry, entry.timestamp_ms, command));
+        let queues = self.flow.as_mut().map(|flow| {
+            flow.before_command(&self.registry, entry.timestamp_ms, command, &mut self.tally)
+        });
         let queues = queues.transpose()?.unwrap_or_default();
 
         let transitions = self.registry.activity().transitions;
         let reply = self.measured(|registry| apply(registry, &entry, decode(&encode(command))));
         if let Some(flow) = &mut self.flow {
-            flow.after_command(&self.registry, &queues, command, &reply)?;
+            flow.after_command(&self.registry, &queues, command, &reply, &mut self.tally)?;
         }
         if self.registry.is_paused() {
             self.check_stands_still(transitions, &reply)?;

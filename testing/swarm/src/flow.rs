@@ -12,6 +12,8 @@ use quorate_machine::{Command, Registry, Reply, View};
 use quorate_replica::state_machine::StateMachine;
 use quorate_sim::check::Violation;
 
+use crate::abstentions::{Excuse, Subject, Tally};
+
 const CONCURRENCY: &str = "tasks keep their concurrency limits";
 const RATE: &str = "tasks keep their rate limits";
 const ORDERED: &str = "ordered tasks run one after another";
@@ -45,6 +47,8 @@ pub(crate) struct Queue {
     tasks: Vec<Task>,
     /// Before a poll, the next task of each key for which a worker would get one.
     offered: Vec<Task>,
+    /// Whether a purge may hide the key of a task, which then seems to have none.
+    has_hidden_keys: bool,
 }
 
 fn poll_of(command: &Command) -> Option<(&str, &LeaseRequest, bool)> {
@@ -60,16 +64,30 @@ fn is_within(count: usize, limit: Option<u32>) -> bool {
     limit.is_none_or(|max| count <= max as usize)
 }
 
+/// Fills in the keys that a purge hides from a list, but not from the worker that has the lease.
+/// Returns whether all keys are then known.
+fn reveal_keys(view: &View, machine: &str, tasks: &mut [Task]) -> bool {
+    let mut are_known = true;
+    for task in tasks.iter_mut().filter(|it| it.key.is_none()) {
+        match view.leased_tasks(machine, task.lease.as_slice(), 0).into_iter().flatten().next() {
+            Some(leased) => task.key = leased.key,
+            None => are_known &= view.task(machine, task.id).is_ok_and(|it| it.input.is_some()),
+        }
+    }
+    are_known
+}
+
 impl Queue {
     fn read_all(view: &View, machine: &str, request: &LeaseRequest) -> Vec<Queue> {
         let queues = view.task_queues(machine).into_iter().flatten();
         let read = |settings: TaskQueue| {
-            let tasks = crate::all_pages(|cursor| {
+            let mut tasks: Vec<Task> = crate::all_pages(|cursor| {
                 let page =
                     view.list_tasks(machine, Some(&settings.task), None, 1_000, cursor).ok()?;
                 Some((page.tasks, page.cursor))
             });
-            Queue { settings, tasks, offered: Vec::new() }
+            let has_hidden_keys = view.purge_count() > 0 && !reveal_keys(view, machine, &mut tasks);
+            Queue { settings, tasks, offered: Vec::new(), has_hidden_keys }
         };
         queues.filter(|it| request.tasks.contains(&it.task)).map(read).collect()
     }
@@ -185,6 +203,7 @@ impl Flow {
         registry: &Registry,
         log_ms: u64,
         command: &Command,
+        tally: &mut Tally,
     ) -> Result<Vec<Queue>, Violation> {
         let now_ms = registry.time_at(log_ms);
         // After a restore has set the time back, the windows continue from the new time.
@@ -205,12 +224,15 @@ impl Flow {
                     .is_none_or(|(rate, start_ms)| now_ms.saturating_sub(start_ms) >= rate.per_ms);
             let mut offered = Vec::new();
             for task in queue.heads() {
+                tally.offer(Subject::Flow, 1);
                 let tasks = vec![task.task.clone()];
                 let key = Some(task.key.clone().unwrap_or_default());
                 let own = LeaseRequest { worker: request.worker.clone(), tasks, max: 1, key };
                 let is_offered = registry.startable_tasks(machine, &own).is_ok_and(|it| it > 0);
                 ensure!(
-                    is_offered || !(is_idle && is_open && queue.has_room(&task.key, 1)),
+                    is_offered
+                        || !(is_idle && is_open && queue.has_room(&task.key, 1))
+                        || tally.excuses(Excuse::KeyHiddenByPurge, queue.has_hidden_keys),
                     NOT_STARVED,
                     "a ready task is not offered: {task:?} in {queue:?} at {now_ms}"
                 );
@@ -228,6 +250,7 @@ impl Flow {
         before: &[Queue],
         command: &Command,
         reply: &Reply,
+        tally: &mut Tally,
     ) -> Result<(), Violation> {
         // The limits may have changed, and the registry need not remember more than they needed.
         if matches!(reply, Reply::Defined(_) | Reply::Task(TaskReply::Done)) {
@@ -256,13 +279,20 @@ impl Flow {
             rivals.retain(|it| {
                 request.key.is_none() && queue.tasks.iter().any(|open| open.id == it.id)
             });
+            let has_hidden_keys =
+                queue.has_hidden_keys || earlier.is_some_and(|it| it.has_hidden_keys);
             let history = self.history(queue);
             for task in started {
-                queue.check_limits(task)?;
                 history.check_rate(queue, task, now_ms)?;
                 history.passed.remove(&task.key);
                 rivals.retain(|it| it.key != task.key);
-                rivals.iter().try_for_each(|rival| history.check_precedence(task, rival))?;
+                let verdict = queue.check_limits(task).and_then(|()| {
+                    rivals.iter().try_for_each(|rival| history.check_precedence(task, rival))
+                });
+                tally.offer(Subject::Flow, 1);
+                if verdict.is_err() && !tally.excuses(Excuse::KeyHiddenByPurge, has_hidden_keys) {
+                    return verdict;
+                }
             }
         }
         Ok(())

@@ -77,7 +77,7 @@ pub(crate) fn replica_config(pid: ProcessId, profile: &Profile, limits: &Limits)
         ..ReplicaConfig::new(session, seed)
     };
     let config = match tuning::rng_of("replica", pid, profile) {
-        Some(mut rng) => tuning::vary_replica(&config, &mut rng),
+        Some(mut rng) => tuning::vary_replica(&config, limits, &mut rng),
         None => config,
     };
     config.validate().expect("a profile draws limits that fit together");

@@ -646,7 +646,7 @@ const SNAPSHOTS_BYTES: [u64; 6] = [1, 1, 1 << 10, 4 << 10, 16 << 10, 1 << 40];
 const DRIFTS_PERCENT: [u64; 6] = [1, 10, 10, 25, 50, 100];
 
 /// The smallest size of a snapshot chunk, in bytes. With it even a small snapshot has many chunks.
-const MIN_CHUNK_BYTES: usize = 64;
+pub(super) const MIN_CHUNK_BYTES: usize = 64;
 
 /// A second of virtual time.
 pub const SECOND_US: u64 = 1_000_000;

@@ -8,7 +8,7 @@ use quorate_replica::config::ReplicaConfig;
 use quorate_store::{LsmStore, LsmTuning};
 
 use crate::rng::Rng;
-use crate::runner::profile::{Limits, Profile};
+use crate::runner::profile::{Limits, MIN_CHUNK_BYTES, Profile};
 use crate::world::event::ProcessId;
 
 /// Draws a limit: 1 in an eighth of the cases, a number up to `few` in another eighth, and
@@ -54,7 +54,15 @@ pub(crate) fn limits_of(pid: ProcessId, profile: &Profile) -> Limits {
 ///
 /// `max_snapshot_requests_len` is left alone. A queue shorter than the peers' windows drops most
 /// requests for chunks, each loss costs a timeout, and no transfer keeps up with the log.
-pub(crate) fn vary_replica(config: &ReplicaConfig, rng: &mut Rng) -> ReplicaConfig {
+pub(crate) fn vary_replica(
+    config: &ReplicaConfig,
+    limits: &Limits,
+    rng: &mut Rng,
+) -> ReplicaConfig {
+    // No peer can catch up unless the pinned log holds what repeating timers write during one
+    // transfer. With tiny chunks, a transfer can take minutes.
+    let has_tiny_chunks = limits.chunk_bytes == MIN_CHUNK_BYTES;
+    let min_pin_bytes = if has_tiny_chunks { config.max_snapshot_pin_log_bytes } else { 2_000 };
     ReplicaConfig {
         checkpoint_interval_ticks: draw_limit(rng, 200, config.checkpoint_interval_ticks),
         max_pending_len: draw_limit(rng, 4, config.max_pending_len),
@@ -75,9 +83,8 @@ pub(crate) fn vary_replica(config: &ReplicaConfig, rng: &mut Rng) -> ReplicaConf
         // always lose its snapshot, and start again.
         snapshot_pin_ticks: draw_limit(rng, 400, config.snapshot_pin_ticks)
             .max(4 * config.snapshot_retry_ticks),
-        // No peer can catch up unless this holds what repeating timers write during one transfer.
         max_snapshot_pin_log_bytes: draw_limit(rng, 4_000, config.max_snapshot_pin_log_bytes)
-            .max(2_000),
+            .max(min_pin_bytes),
         ..*config
     }
 }

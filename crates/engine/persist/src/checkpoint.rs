@@ -1,6 +1,6 @@
 //! Checkpoints of a state on disk (ADR 9). Each step consumes the result of the one before:
 //!
-//! 1. [`write`] writes the file, which has the node's own part of the state, such as its sessions.
+//! 1. [`write()`] writes the file, which has the node's own part of the state, such as its sessions.
 //! 2. [`Written::sync`] makes the file durable. Storage that has no matching file is useless.
 //! 3. [`Durable::save`] commits the state machine's changes. A crash before that leaves the previous
 //!    checkpoint in force.

@@ -25,6 +25,7 @@ pub struct NodeSettings {
     /// The directory that holds the log and the state.
     pub data_dir: PathBuf,
     /// Leadership priority, from 0 to 100. A node with priority 0 leads only if no other node can.
+    /// After it has failed as leader, a node reports 0 until it leads again or restarts.
     pub priority: u8,
     /// The commands and the background work to skip because they panic. Copy the value from the
     /// last lines of a stopped node's log. Must be the same on all nodes.
@@ -59,8 +60,8 @@ pub struct ClusterSettings {
     #[serde(serialize_with = "value::mask")]
     pub token: String,
     /// The initial members, including this node. Must be the same on all of them. Each is a table
-    /// with `id`, `peer` and optionally `api`, or in a string `ID=PEER[/API]`. If empty, this node
-    /// is the only one. `quorate cluster init` forms a cluster from these members.
+    /// with `id`, `peer` and optionally `api`, or, in a flag or variable, `ID=PEER[/API]`. If empty,
+    /// this node is the only one. `quorate cluster init` forms a cluster from these members.
     #[serde(with = "List")]
     pub members: Vec<MemberSettings>,
     /// The peer addresses of members of an existing cluster to join. It is enough that one of them
@@ -325,7 +326,7 @@ pub struct LimitSettings {
     pub max_command_bytes: usize,
     /// Maximum number of inputs queued for the node's event loop.
     pub max_inbox_len: usize,
-    /// Size of one log segment file.
+    /// Size of one log segment file: at least twice `limits.max_command_bytes`, plus 64 KiB.
     #[serde(with = "Size")]
     pub segment_bytes: u64,
     /// A checkpoint is taken, and the log is compacted, when the log has grown by this much.

@@ -128,13 +128,20 @@ impl Queue {
         heads.into_values().collect()
     }
 
-    /// Checks the queue after a poll that has started `task`.
+    /// Checks the limits of the whole queue after a poll that has started `task`.
     fn check_limits(&self, task: &Task) -> Result<(), Violation> {
         ensure!(
             !self.settings.paused,
             "a paused queue starts no task",
             "one has started: {task:?}"
         );
+        let max = self.settings.limits.concurrency.and_then(|it| it.max);
+        ensure!(is_within(self.leases(), max), CONCURRENCY, "too many run: {task:?} in {self:?}");
+        Ok(())
+    }
+
+    /// Checks the limit and the order of the key of `task`, which a poll has started.
+    fn check_key(&self, task: &Task) -> Result<(), Violation> {
         ensure!(self.has_room(&task.key, 0), CONCURRENCY, "too many run: {task:?} in {self:?}");
         ensure!(
             !self.settings.ordered || self.is_first(task),
@@ -283,10 +290,11 @@ impl Flow {
                 queue.has_hidden_keys || earlier.is_some_and(|it| it.has_hidden_keys);
             let history = self.history(queue);
             for task in started {
+                queue.check_limits(task)?;
                 history.check_rate(queue, task, now_ms)?;
                 history.passed.remove(&task.key);
                 rivals.retain(|it| it.key != task.key);
-                let verdict = queue.check_limits(task).and_then(|()| {
+                let verdict = queue.check_key(task).and_then(|()| {
                     rivals.iter().try_for_each(|rival| history.check_precedence(task, rival))
                 });
                 tally.offer(Subject::Flow, 1);

@@ -241,7 +241,7 @@ impl World {
         }
         self.heal()?;
         let deadline_us = self.env.profile.faulty_us + self.env.profile.max_healing_us;
-        while !self.has_converged() {
+        while let Some(obstacle) = self.obstacle() {
             if self.env.is_replaced {
                 return self.finish();
             }
@@ -251,10 +251,8 @@ impl World {
                 return self.finish();
             }
             if self.env.now_us > deadline_us {
-                return Err(Violation::liveness(
-                    "a healed quorum converges and serves",
-                    self.describe(),
-                ));
+                let what = format!("{obstacle}; {}", self.describe());
+                return Err(Violation::liveness("a healed quorum converges and serves", what));
             }
             self.advance()?;
         }
@@ -503,21 +501,32 @@ impl World {
         Ok(())
     }
 
-    /// Whether the run has converged: all clients have finished, all timers have fired, and all
-    /// healthy members have applied all committed entries. Nodes that the simulator deliberately
+    /// Why the run has not converged, or `None` if it has. Nodes that the simulator deliberately
     /// leaves broken are ignored.
-    fn has_converged(&self) -> bool {
-        let committed = self.env.checks.committed();
-        let whole = |node: &NodeId| {
-            let member = &self.members[node];
-            let repaired = !matches!(member.disk_state(), DiskState::Repairing | DiskState::Wiped);
-            let timers = member.state().is_some_and(|state| state.next_timer_ms().is_none());
-            member.is_running() && repaired && timers && self.env.checks.applied(*node) == committed
-        };
-        self.clients.iter().all(Client::is_done)
-            && self.env.duplicates.is_empty()
-            && self.healed_members().iter().all(whole)
-            && self.members.values().any(SimNode::leads)
+    fn obstacle(&self) -> Option<&'static str> {
+        if !self.clients.iter().all(Client::is_done) {
+            return Some("a client waits");
+        }
+        if !self.env.duplicates.is_empty() {
+            return Some("a duplicate of a node runs");
+        }
+        if !self.members.values().any(SimNode::leads) {
+            return Some("no node leads");
+        }
+        self.healed_members().into_iter().find_map(|node| {
+            let member = &self.members[&node];
+            if !member.is_running() {
+                Some("a healed node is down")
+            } else if matches!(member.disk_state(), DiskState::Repairing | DiskState::Wiped) {
+                Some("a healed node has not recovered its lost data")
+            } else if member.state().is_none_or(|state| state.next_timer_ms().is_some()) {
+                Some("a healed node has not fired all timers")
+            } else if self.env.checks.applied(node) != self.env.checks.committed() {
+                Some("a healed node has not applied all committed entries")
+            } else {
+                None
+            }
+        })
     }
 
     /// The nodes that the simulator healed at the end of the fault phase. Nodes that have since

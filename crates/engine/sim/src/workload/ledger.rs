@@ -332,7 +332,10 @@ impl StateMachine for Ledger {
     fn wake(&mut self, context: &Context) {
         assert!(context.entry.index > self.last.index, "timers fire in the order of the log");
         self.last = context.entry;
+        let is_overdue =
+            self.next_timer_ms().is_some_and(|due_ms| due_ms + OVERDUE_MS <= context.timestamp_ms);
         if let Some(machine) = &mut self.extension
+            && !is_overdue
             && machine.wake_at_ms().is_some_and(|at_ms| at_ms <= context.timestamp_ms)
         {
             let words = std::iter::once(context.entry.index.0).chain(machine.wake(context));
@@ -481,6 +484,10 @@ fn words<const N: usize>(bytes: &Bytes) -> Result<([u64; N], Bytes), DecodeError
 /// The simulator's state machine sets a timer for some client commands: on average, for one command
 /// in this many.
 const TIMER_EVERY: u64 = 8;
+
+/// A timer that is this late fires before the extension's work. Repeating timers can keep an
+/// extension busy for ever.
+const OVERDUE_MS: u64 = 20_000;
 /// On average, one command in this many uses up the budget of its entry.
 const FULL_ENTRY_EVERY: u64 = 7;
 pub(crate) const HEAD_KEY: &[u8] = b"head";

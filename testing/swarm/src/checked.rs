@@ -47,8 +47,11 @@ const MAX_ENTRIES_WITH_TIMERS: usize = 200;
 /// Machines that still loop after this many wake entries may create no more instances.
 const MAX_ENTRIES_WITH_CREATIONS: usize = 500;
 
+/// Neither may machines whose loop has queued this many jobs, or the backlog would grow too long.
+const MAX_JOBS_WITH_CREATIONS: u64 = 2_000;
+
 /// Enough to work off the backlog of a loop, one job per entry.
-const MAX_ENTRIES_TO_SETTLE: usize = 3_000;
+const MAX_ENTRIES_TO_SETTLE: usize = 10_000;
 
 /// Longer than any pause that slows a loop down.
 const LONG_PAUSE_MS: u64 = 70_000;
@@ -322,7 +325,10 @@ impl Checked {
                     .extend(all.filter(|it| !it.timers.is_empty()).map(|it| (it.machine, it.id)));
             }
             // A message can create its receiver, which sends the next one before it is purged.
-            if is_loop && entries == MAX_ENTRIES_WITH_CREATIONS {
+            let jobs: u64 = self.registry.queued_jobs().iter().map(|(_, count)| count).sum();
+            let is_storm =
+                jobs > MAX_JOBS_WITH_CREATIONS && !self.registry.storage_usage().watermark_reached;
+            if is_loop && (entries == MAX_ENTRIES_WITH_CREATIONS || is_storm) {
                 self.send(&Command::Watermark { is_reached: true })?;
             }
             for (machine, id) in restless {

@@ -180,7 +180,8 @@ impl Rate {
 /// The abstentions of many runs. It displays as a table.
 #[derive(Default, Debug)]
 pub struct Abstentions {
-    runs: u64,
+    /// For each check, the number of runs that have given it an opportunity.
+    runs: BTreeMap<Subject, u64>,
     sum: Tally,
     /// For each check, the run in which it has abstained most often.
     worst: BTreeMap<Subject, Rate>,
@@ -189,11 +190,11 @@ pub struct Abstentions {
 impl Abstentions {
     /// Adds the counters of one run, which may include unrelated ones.
     pub fn add_run(&mut self, counters: &Counters) {
-        self.runs += 1;
         self.sum.add(counters);
         for subject in Subject::VARIANTS {
             let (rate, worst) =
                 (Rate::of(*subject, counters), self.worst.entry(*subject).or_default());
+            *self.runs.entry(*subject).or_default() += u64::from(rate.opportunities > 0);
             if rate.abstentions > worst.abstentions {
                 *worst = rate;
             }
@@ -202,12 +203,12 @@ impl Abstentions {
 
     /// Describes each check that has abstained too often.
     ///
-    /// Abstentions come in bursts, because one definition causes many. So with fewer than 100 runs,
-    /// each check is judged without its worst run.
+    /// Abstentions come in bursts, because one definition causes many. So a check that fewer than
+    /// 100 runs have used is judged without its worst run.
     pub fn excesses(&self) -> Vec<String> {
         let excess = |subject: &Subject| {
             let sum = Rate::of(*subject, &self.sum.0);
-            let worst = self.worst.get(subject).filter(|_| self.runs < MIN_RUNS);
+            let worst = self.worst.get(subject).filter(|_| self.runs[subject] < MIN_RUNS);
             let worst = worst.copied().unwrap_or_default();
             let abstentions = sum.abstentions - worst.abstentions;
             let opportunities = sum.opportunities - worst.opportunities;
@@ -262,5 +263,18 @@ mod tests {
         assert!(passes(1, &[10]));
         assert!(passes(11, &[1, 10]));
         assert!(!passes(11, &[2, 10]));
+    }
+
+    #[test]
+    fn runs_without_an_opportunity_do_not_count() {
+        let mut all = Abstentions::default();
+        let mut tally = Tally::default();
+        tally.offer(Subject::Twin, 1);
+        tally.abstain(Excuse::JobOutOfBudget, 1);
+        all.add_run(&tally.0);
+        (0..MIN_RUNS).for_each(|_| all.add_run(&Counters::new()));
+        assert!(all.excesses().is_empty());
+        all.add_run(&tally.0);
+        assert_eq!(all.excesses().len(), 1);
     }
 }

@@ -25,7 +25,7 @@ use quorate_replica::wire::PeerMessage;
 use quorate_tls::Tls;
 use quorate_transport::{ListenerHandle, SharedBootstrap};
 use tokio::sync::mpsc::error::TrySendError;
-use tokio::sync::{broadcast, mpsc, oneshot, watch};
+use tokio::sync::{broadcast, oneshot, watch};
 use tokio_util::sync::CancellationToken;
 
 use super::appeal::{self, Appeal};
@@ -35,6 +35,7 @@ use super::event::{Event, LogPlan, ProposeRequest, ReadRequest, StatusSender};
 use super::logging::{ReplayLog, log_event};
 use super::maintenance;
 use super::proposals::{Callers, ProposalQueue};
+use super::receiver::DrainingReceiver;
 use super::tickets::Tickets;
 use super::workers::Jobs;
 use super::workers::applier::{ApplierJob, Readable};
@@ -65,9 +66,9 @@ pub(super) struct EventLoop {
     pub(super) info: NodeInfo,
     pub(super) config: Config,
     pub(super) clock: Clock,
-    pub(super) inbox: mpsc::Receiver<Event>,
+    pub(super) inbox: DrainingReceiver<Event>,
     pub(super) proposal_queue: Arc<ProposalQueue>,
-    pub(super) queued_proposals: mpsc::Receiver<ProposeRequest>,
+    pub(super) queued_proposals: DrainingReceiver<ProposeRequest>,
     /// The proposals of the current turn.
     pub(super) new_proposals: Vec<ProposeRequest>,
     /// The reads that wait until the earlier ones are confirmed, or for the next tick at most. They

@@ -17,6 +17,7 @@ mod inbox_budget;
 mod logging;
 mod maintenance;
 pub(crate) mod proposals;
+mod receiver;
 mod shared_loop;
 pub(crate) mod start;
 pub(crate) mod state_dir;

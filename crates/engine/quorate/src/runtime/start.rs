@@ -34,6 +34,7 @@ use super::executor::Executor;
 use super::identify::{Identified, identify};
 use super::logging::ReplayLog;
 use super::proposals::ProposalQueue;
+use super::receiver::DrainingReceiver;
 use super::shared_loop::Dispatcher;
 use super::state_dir::RealStateDir;
 use super::storage::{self, Opened, Storage};
@@ -364,9 +365,9 @@ fn assemble<S: StateMachine>(
         info,
         config,
         clock,
-        inbox: events,
+        inbox: DrainingReceiver::new(events),
         proposal_queue,
-        queued_proposals,
+        queued_proposals: DrainingReceiver::new(queued_proposals),
         new_proposals: Vec::new(),
         new_reads: Vec::new(),
         peers,

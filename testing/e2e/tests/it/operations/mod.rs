@@ -2,4 +2,5 @@
 
 mod maintenance;
 mod outbound_proxy;
+mod releases;
 mod upgrade;

@@ -15,8 +15,9 @@ as_ann() {
   QUORATE_TOKEN=$(<ann.token) QUORATE_CERTS=$QUORATE_CERTS/.. "$@"
 }
 
-CURL_OPTIONS=(--silent --show-error --fail-with-body --noproxy '*' --cacert "$QUORATE_CERTS/ca.crt"
-  --cert "$QUORATE_CERTS/tls.crt" --key "$QUORATE_CERTS/tls.key")
+# Like any client, curl repeats a request that a busy node has answered with 503.
+CURL_OPTIONS=(--silent --show-error --fail-with-body --retry 8 --noproxy '*'
+  --cacert "$QUORATE_CERTS/ca.crt" --cert "$QUORATE_CERTS/tls.crt" --key "$QUORATE_CERTS/tls.key")
 
 # Prints the response to a POST of a path below /v1. Further arguments go to curl.
 post() {

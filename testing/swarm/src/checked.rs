@@ -47,7 +47,8 @@ const MAX_ENTRIES_WITH_TIMERS: usize = 200;
 /// Machines that still loop after this many wake entries may create no more instances.
 const MAX_ENTRIES_WITH_CREATIONS: usize = 500;
 
-/// Neither may machines whose loop has queued this many jobs, or the backlog would grow too long.
+/// Machines that loop with this many queued jobs may create no more instances. Otherwise their
+/// backlog would take too many entries to work off.
 const MAX_JOBS_WITH_CREATIONS: u64 = 2_000;
 
 /// Enough to work off the backlog of a loop, one job per entry.

@@ -1,4 +1,4 @@
-# Stores every kind of record, and leaves work open in every phase. `finish.sh` completes that work.
+# Stores records of many kinds, and leaves work open. `finish.sh` completes that work.
 source "$(dirname "$0")/common.sh"
 
 quorate apply "$here"/machines/*.toml

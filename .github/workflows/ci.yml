@@ -25,6 +25,8 @@ jobs:
       options: --privileged
     steps:
       - uses: actions/checkout@v4
+        with:
+          fetch-depth: 0
       # In a container, the clone belongs to another user.
       - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
       - run: rustup component add clippy rustfmt
@@ -129,21 +131,6 @@ jobs:
             exit 1
           fi
           echo "::warning::This change breaks an interface. List it in CHANGELOG.md."
-
-  # `.ci/run` has only files that the last release wrote. This runs its binary in the same cluster.
-  upgrade:
-    runs-on: ubuntu-24.04
-    steps:
-      - uses: actions/checkout@v4
-        with:
-          fetch-depth: 0
-      - uses: Swatinem/rust-cache@v2
-      - name: Build the last release, or else the previous commit
-        run: |
-          git worktree add ../previous "$(git describe --tags --abbrev=0 --match 'v[0-9]*' HEAD^ || echo HEAD^)"
-          cargo build --locked --manifest-path ../previous/Cargo.toml --target-dir ../previous/target
-          echo "E2E_PREVIOUS_QUORATE=$(realpath ../previous/target/debug/quorate)" >>"$GITHUB_ENV"
-      - run: cargo e2e --test it operations::upgrade
 
   advisories:
     runs-on: ubuntu-24.04

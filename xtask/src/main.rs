@@ -7,8 +7,9 @@ mod module_order;
 mod package;
 mod references;
 mod site;
+mod stored_types;
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
 use anyhow::{Context, Result, ensure};
@@ -18,9 +19,14 @@ use clap::Parser;
 #[derive(Parser)]
 #[command(bin_name = "cargo xtask")]
 enum Task {
-    /// Check the dependencies between crates, the generated code, and the code that the
-    /// documentation refers to
+    /// Check the dependencies between crates, the generated code, the stored types, and the code that
+    /// the documentation refers to
     Tidy,
+    /// Lock the types that a release stores
+    LockTypes {
+        /// The source tree of the release
+        release: PathBuf,
+    },
     /// Rewrite the generated code, the OpenAPI document and the tables of the reference
     Generate {
         /// Run only these steps
@@ -59,6 +65,7 @@ fn main() -> Result<()> {
         Path::new(env!("CARGO_MANIFEST_DIR")).parent().context("xtask has no parent directory")?;
     match Task::parse() {
         Task::Tidy => tidy(root),
+        Task::LockTypes { release } => stored_types::lock(root, &release),
         Task::Generate { steps } => generate::update(root, &steps),
         Task::Console => xtask_demo::build_console(root),
         Task::Dist(args) => dist::build(root, args),
@@ -95,6 +102,7 @@ fn tidy(root: &Path) -> Result<()> {
     let mut problems = crate_graph::check(root)?;
     problems.extend(module_order::check(root)?);
     problems.extend(generate::check(root)?);
+    problems.extend(stored_types::check(root)?);
     problems.extend(references::check(root)?);
     for problem in &problems {
         eprintln!("{problem}");

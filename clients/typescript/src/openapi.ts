@@ -494,6 +494,26 @@ export interface paths {
         patch?: never;
         trace?: never;
     };
+    "/v1/cluster/quiesce": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        get?: never;
+        put?: never;
+        /**
+         * Bring all nodes to one checkpoint before an upgrade
+         * @description Writes and timers then wait until the nodes are restarted, or the cluster is resumed. Reads continue.
+         */
+        post: operations["quiesce_cluster"];
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
     "/v1/cluster/resume": {
         parameters: {
             query?: never;
@@ -504,7 +524,7 @@ export interface paths {
         get?: never;
         put?: never;
         /**
-         * Resume a cluster that is paused after a restore
+         * Resume a cluster that is paused after a restore, or quiesced
          * @description Overdue timers then fire, and tasks start, even those that the old cluster
          *     has run since the backup. Queues that an operator has paused stay paused.
          */
@@ -530,6 +550,29 @@ export interface paths {
          *     election, or if no voter can take over.
          */
         post: operations["transfer_leadership"];
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
+    "/v1/cluster/upgrade": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        get?: never;
+        put?: never;
+        /**
+         * Let an upgrade begin that is not exact
+         * @description Send it to any node that waits for one. With TLS, it needs the certificate of a node, or one that
+         *     `access.operators` lists.
+         *
+         *     Fails with `refused` if the nodes wait for more than the request allows.
+         */
+        post: operations["begin_upgrade"];
         delete?: never;
         options?: never;
         head?: never;
@@ -2310,6 +2353,16 @@ export interface components {
              */
             version?: number | null;
         };
+        /** @description The body of `POST /v1/cluster/upgrade`: what an upgrade may do that is not exact. */
+        BeginUpgrade: {
+            /**
+             * @description Whether this release may apply the entries that no checkpoint covers. Their results can then
+             *     differ from those that the earlier release has acknowledged.
+             */
+            replay?: boolean;
+            /** @description The voters that are down, and need not be asked for their checkpoints. */
+            without?: components["schemas"]["NodeId"][];
+        };
         /**
          * @description Starts a job that proposes an event to, or deletes, all instances that match a filter. It needs a
          *     filter or `all`, and one of `event`, `to` and `delete`.
@@ -2640,7 +2693,17 @@ export interface components {
             /** @description The id of the new cluster: 32 hex digits. */
             cluster: string;
         };
-        /** @description The response to resuming a restored cluster. */
+        /** @description The response to `POST /v1/cluster/quiesce`. */
+        ClusterQuiesced: {
+            /**
+             * Format: int64
+             * @description The log index of the last command. The checkpoints cover it.
+             */
+            index: number;
+            /** @description The members that do not respond. They fetch the state when they return. */
+            missing: components["schemas"]["NodeId"][];
+        };
+        /** @description The response to resuming a restored or quiesced cluster. */
         ClusterResumed: {
             /** @description False if the cluster was running already. */
             was_paused: boolean;
@@ -2671,6 +2734,8 @@ export interface components {
             /** @description The members that responded to the status request, sorted by node id. */
             members: components["schemas"]["Member"][];
             node?: components["schemas"]["NodeId"] | null;
+            /** @description The versions in use that this release would refuse as new ones; absent if none. */
+            outdated_versions?: components["schemas"]["OutdatedVersion"][];
             /** @description Whether the cluster is paused after a restore; absent if not. */
             paused?: boolean;
             replay?: components["schemas"]["ReplayProgress"] | null;
@@ -6454,6 +6519,8 @@ export interface components {
             term: number;
             /** @description The members to which this node's last connection has failed; absent if none. */
             unreachable?: components["schemas"]["MemberFailure"][];
+            /** @description Why the node accepts no writes, if it is quiesced for an upgrade or waits to begin one. */
+            upgrade?: string | null;
             /** @description The version of Quorate on this node. */
             version: string;
             /** @description Whether the member is a voter; otherwise it is a learner. */
@@ -7047,6 +7114,18 @@ export interface components {
              * @description The definition version that was used.
              */
             version?: number | null;
+        };
+        /** @description A stored version of a machine that `quorate check` refuses. It keeps running. */
+        OutdatedVersion: {
+            /** @description Its first error, after the path of the key. */
+            error: string;
+            /** @description The name of the machine. */
+            machine: string;
+            /**
+             * Format: int64
+             * @description The number of the version.
+             */
+            version: number;
         };
         /** @description The instance that has invoked this one. */
         Parent: {
@@ -8920,6 +8999,11 @@ export interface components {
             /** @description Pauses or resumes the queue. Running tasks can finish either way. */
             paused?: boolean | null;
         };
+        /** @description The response to `POST /v1/cluster/upgrade`. */
+        UpgradeBegun: {
+            /** @description False if the node was upgraded already. */
+            was_waiting: boolean;
+        };
         /** @description What a node has found when it read its whole state. */
         Verification: {
             /**
@@ -10181,6 +10265,44 @@ export interface operations {
             };
         };
     };
+    quiesce_cluster: {
+        parameters: {
+            query?: {
+                /** @description How long to wait, such as `2s` or `500ms`. */
+                timeout?: string;
+            };
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            /** @description All members that respond have the checkpoint. */
+            200: {
+                headers: {
+                    /** @description The node's election timeout in milliseconds. */
+                    "Quorate-Election-Ms"?: number;
+                    /** @description Whether the responding node is the leader. */
+                    "Quorate-Is-Leader"?: boolean;
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["ClusterQuiesced"];
+                };
+            };
+            /** @description An error. */
+            default: {
+                headers: {
+                    /** @description With 429 and 503: the seconds to wait before a retry. */
+                    "Retry-After"?: number;
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/problem+json": components["schemas"]["Problem"];
+                };
+            };
+        };
+    };
     resume_cluster: {
         parameters: {
             query?: {
@@ -10255,6 +10377,48 @@ export interface operations {
                 };
                 content: {
                     "application/json": components["schemas"]["LeadershipTransferred"];
+                };
+            };
+            /** @description An error. */
+            default: {
+                headers: {
+                    /** @description With 429 and 503: the seconds to wait before a retry. */
+                    "Retry-After"?: number;
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/problem+json": components["schemas"]["Problem"];
+                };
+            };
+        };
+    };
+    begin_upgrade: {
+        parameters: {
+            query?: {
+                /** @description How long to wait, such as `2s` or `500ms`. */
+                timeout?: string;
+            };
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        requestBody: {
+            content: {
+                "application/json": components["schemas"]["BeginUpgrade"];
+            };
+        };
+        responses: {
+            /** @description The node has begun its upgrade. */
+            200: {
+                headers: {
+                    /** @description The node's election timeout in milliseconds. */
+                    "Quorate-Election-Ms"?: number;
+                    /** @description Whether the responding node is the leader. */
+                    "Quorate-Is-Leader"?: boolean;
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["UpgradeBegun"];
                 };
             };
             /** @description An error. */

@@ -95,6 +95,19 @@ impl Cluster {
 
     /// Starts and initializes a cluster with these options, and waits until each node is ready.
     pub fn start_with(options: ClusterOptions) -> Result<Cluster> {
+        let mut cluster = Cluster::prepare(options)?;
+        (0..cluster.size()).try_for_each(|node| cluster.start_node(node))?;
+        // Exit code 3 means that the given data directories already hold a cluster.
+        cluster.wait_until(0, "initialized", |cluster| {
+            Ok(TcpStream::connect(cluster.api(0)).is_ok()
+                && matches!(cluster.run_as(0, &["cluster", "init"])?.code(), Some(0 | 3)))
+        })?;
+        (0..cluster.size()).try_for_each(|node| cluster.wait_ready(node))?;
+        Ok(cluster)
+    }
+
+    /// Writes the settings of a cluster with these options, but starts no node.
+    pub fn prepare(options: ClusterOptions) -> Result<Cluster> {
         let size = options.size;
         let net = (options.network == Network::Net).then(|| Net::start(size)).transpose()?;
         let addresses: Vec<(String, String)> = if let Some(net) = &net {
@@ -105,7 +118,7 @@ impl Cluster {
         let peers: Vec<String> = addresses.iter().map(|(peer, _)| peer.clone()).collect();
         let mesh = (options.network == Network::Mesh).then(|| Mesh::start(&peers)).transpose()?;
         let processes = (0..size).map(|_| None).collect();
-        let mut cluster = Cluster {
+        let cluster = Cluster {
             dir: tempfile::tempdir_in(&options.parent_dir)?,
             options,
             mesh,
@@ -115,18 +128,7 @@ impl Cluster {
             removed: BTreeSet::new(),
             upgraded: BTreeSet::new(),
         };
-        for node in 0..size {
-            cluster.write_config(node)?;
-            cluster.start_node(node)?;
-        }
-        // Exit code 3 means that the given data directories already hold a cluster.
-        cluster.wait_until(0, "initialized", |cluster| {
-            Ok(TcpStream::connect(cluster.api(0)).is_ok()
-                && matches!(cluster.run_as(0, &["cluster", "init"])?.code(), Some(0 | 3)))
-        })?;
-        for node in 0..size {
-            cluster.wait_ready(node)?;
-        }
+        (0..size).try_for_each(|node| cluster.write_config(node))?;
         Ok(cluster)
     }
 
@@ -235,12 +237,10 @@ impl Cluster {
         self.wait_ready(node)
     }
 
-    /// Restarts a node with the binary under test, and waits until it is ready.
+    /// Starts a stopped node with the binary under test.
     pub fn upgrade(&mut self, node: usize) -> Result<()> {
-        self.stop(node)?;
         self.upgraded.insert(node);
-        self.start_node(node)?;
-        self.wait_ready(node)
+        self.start_node(node)
     }
 
     /// Kills a node with SIGKILL.

@@ -181,6 +181,8 @@ impl Checked {
         });
         let queues = queues.transpose()?.unwrap_or_default();
 
+        #[cfg(test)]
+        crate::recording::note(&entry, Some(command));
         let transitions = self.registry.activity().transitions;
         let reply = self.measured(|registry| apply(registry, &entry, decode(&encode(command))));
         if let Some(flow) = &mut self.flow {
@@ -248,6 +250,8 @@ impl Checked {
         if let Some(ledger) = &mut self.ledger {
             ledger.before_wake(&self.registry)?;
         }
+        #[cfg(test)]
+        crate::recording::note(&entry, None);
         self.measured(|registry| registry.wake(&entry));
         assert_eq!(self.registry.interrupted_work(), None, "all work that begins also ends");
         self.last = entry;

@@ -22,6 +22,7 @@
 //! | `twin` | a second registry, which differs in a way that must not change any result |
 //! | [`abstentions`] | counts and limits how often a check cannot decide |
 //! | [`run`] | runs a seed on one registry, without Raft |
+//! | `recording` | a test that notices when `apply` changes without a new feature level |
 //! | [`shrink`] | makes a failing run small enough to read |
 //! | [`cluster`] | runs the same generator and checks in the simulator |
 //!
@@ -50,6 +51,8 @@ mod dry_run;
 mod edits;
 mod flow;
 mod ledger;
+#[cfg(test)]
+mod recording;
 pub mod run;
 pub mod setup;
 pub mod shrink;

@@ -323,7 +323,7 @@ class ClusterInitialized(TypedDict):
 
 class ClusterResumed(TypedDict):
     """
-    The response to resuming a restored cluster.
+    The response to resuming a restored or quiesced cluster.
     """
 
     was_paused: bool
@@ -1750,6 +1750,25 @@ class OutcomeIgnored(TypedDict):
     version: int
     """
     The definition version that was used.
+    """
+
+
+class OutdatedVersion(TypedDict):
+    """
+    A stored version of a machine that `quorate check` refuses. It keeps running.
+    """
+
+    error: str
+    """
+    Its first error, after the path of the key.
+    """
+    machine: str
+    """
+    The name of the machine.
+    """
+    version: int
+    """
+    The number of the version.
     """
 
 
@@ -3247,6 +3266,17 @@ class UpdateTaskQueue(TypedDict):
     """
 
 
+class UpgradeBegun(TypedDict):
+    """
+    The response to `POST /v1/cluster/upgrade`.
+    """
+
+    was_waiting: bool
+    """
+    False if the node was upgraded already.
+    """
+
+
 class Verification(TypedDict):
     """
     What a node has found when it read its whole state.
@@ -3848,6 +3878,22 @@ class BatchResponseLineRejected(TypedDict):
     """
 
 
+class BeginUpgrade(TypedDict):
+    """
+    The body of `POST /v1/cluster/upgrade`: what an upgrade may do that is not exact.
+    """
+
+    replay: NotRequired[bool]
+    """
+    Whether this release may apply the entries that no checkpoint covers. Their results can then
+    differ from those that the earlier release has acknowledged.
+    """
+    without: NotRequired[list[NodeId]]
+    """
+    The voters that are down, and need not be asked for their checkpoints.
+    """
+
+
 class BulkFailure(TypedDict):
     """
     An instance or an incident that a bulk job could not change.
@@ -3936,6 +3982,21 @@ class ClusterFinding(TypedDict):
     severity: FindingSeverity
     """
     How urgent the problem is.
+    """
+
+
+class ClusterQuiesced(TypedDict):
+    """
+    The response to `POST /v1/cluster/quiesce`.
+    """
+
+    index: int
+    """
+    The log index of the last command. The checkpoints cover it.
+    """
+    missing: list[NodeId]
+    """
+    The members that do not respond. They fetch the state when they return.
     """
 
 
@@ -8155,6 +8216,10 @@ class Member(TypedDict):
     """
     The members to which this node's last connection has failed; absent if none.
     """
+    upgrade: NotRequired[str | None]
+    """
+    Why the node accepts no writes, if it is quiesced for an upgrade or waits to begin one.
+    """
     version: str
     """
     The version of Quorate on this node.
@@ -8602,6 +8667,10 @@ class ClusterStatus(TypedDict):
     The members that responded to the status request, sorted by node id.
     """
     node: NotRequired[NodeId | None]
+    outdated_versions: NotRequired[list[OutdatedVersion]]
+    """
+    The versions in use that this release would refuse as new ones; absent if none.
+    """
     paused: NotRequired[bool]
     """
     Whether the cluster is paused after a restore; absent if not.

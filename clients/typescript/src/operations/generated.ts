@@ -30,6 +30,29 @@ export class GeneratedCluster extends Group {
   }
 
   /**
+   * Lets an upgrade begin that is not exact.
+   *
+   * Send it to any node that waits for one. With TLS, it needs the certificate of a node, or one
+   * that `access.operators` lists.
+   *
+   * It needs the role `operator`.
+   *
+   * @throws {QuorateError} Fails with `refused` if the nodes wait for more than the request allows.
+   */
+  async beginUpgrade(
+    options: CallOptions & Schemas["BeginUpgrade"] = {},
+  ): Promise<Schemas["UpgradeBegun"]> {
+    const { call, fields } = split(options);
+    const request = {
+      method: "POST",
+      path: "/v1/cluster/upgrade",
+      body: toJson(fields),
+      waitMs: options.timeoutMs ?? this.api.transport.timeoutMs,
+    } as const;
+    return this.api.send<Schemas["UpgradeBegun"]>(request, call);
+  }
+
+  /**
    * Starts removing deleted and purged data from the files of all nodes.
    *
    * In `GET /v1/cluster`, `storage.compacting` is true at first. After that, a node is done when
@@ -181,6 +204,23 @@ export class GeneratedCluster extends Group {
   }
 
   /**
+   * Brings all nodes to one checkpoint before an upgrade.
+   *
+   * Writes and timers then wait until the nodes are restarted, or the cluster is resumed. Reads
+   * continue.
+   *
+   * It needs the role `operator`.
+   */
+  async quiesce(options: CallOptions = {}): Promise<Schemas["ClusterQuiesced"]> {
+    const request = {
+      method: "POST",
+      path: "/v1/cluster/quiesce",
+      waitMs: options.timeoutMs ?? this.api.transport.timeoutMs,
+    } as const;
+    return this.api.send<Schemas["ClusterQuiesced"]>(request, options);
+  }
+
+  /**
    * Removes a node permanently.
    *
    * It needs the role `operator`, and is not retried after an unknown outcome.
@@ -202,7 +242,7 @@ export class GeneratedCluster extends Group {
   }
 
   /**
-   * Resumes a cluster that is paused after a restore.
+   * Resumes a cluster that is paused after a restore, or quiesced.
    *
    * Overdue timers then fire, and tasks start, even those that the old cluster has run since the
    * backup. Queues that an operator has paused stay paused.

@@ -14,6 +14,7 @@
 //! - [`snapshot`]: writes or pins a snapshot of the state.
 //! - [`transfer`]: reads chunks of snapshots for peers, and stores those that they send.
 //! - [`state`]: opens the state at a start, and replaces it with a snapshot.
+//! - [`upgrade`]: describes the data of an earlier release to the peers.
 
 #![expect(missing_debug_implementations, reason = "the steps hold closures and open files")]
 
@@ -23,6 +24,7 @@ pub mod log;
 pub mod snapshot;
 pub mod state;
 pub mod transfer;
+pub mod upgrade;
 
 pub use failure::{Failure, Transient};
 pub use snapshot::SnapshotDir;

@@ -126,7 +126,8 @@ pub mod trace {
 pub mod internal {
     pub use quorate_raft::entry::{Entry, Membership};
     pub use quorate_raft::snapshot::{LevelTooNew, SnapshotMeta};
-    pub use quorate_raft::types::FORMAT_VERSION;
+    pub use quorate_raft::types::{FIRST_FORMAT, is_readable};
+    pub use quorate_raft::upgrade::Wait;
     pub use quorate_transport::bind_listener;
     pub use quorate_wal::{Export, read_verified};
 

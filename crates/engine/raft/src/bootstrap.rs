@@ -26,6 +26,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use crate::types::baseline::Baseline;
+use crate::types::level::Level;
 use crate::types::mac::mac;
 use crate::types::{ClusterId, NodeId};
 
@@ -37,12 +39,14 @@ pub struct ClusterRecord {
     /// The initial members, each with the [`fingerprint`] of the incarnation that confirmed the
     /// bootstrap. Empty on a node that joined later.
     pub founders: BTreeMap<NodeId, u64>,
+    /// Where its current level began. Only an [upgrade](crate::upgrade) changes it.
+    pub baseline: Baseline,
 }
 
 impl ClusterRecord {
     /// The record of a node that joins the running cluster `id`.
     pub fn joined(id: ClusterId) -> ClusterRecord {
-        ClusterRecord { id, founders: BTreeMap::new() }
+        ClusterRecord { id, founders: BTreeMap::new(), baseline: Baseline::default() }
     }
 
     /// Whether this incarnation of `node` took part in the bootstrap.
@@ -100,6 +104,14 @@ pub struct BootstrapConfig {
     pub members: BTreeSet<NodeId>,
     /// 128 fresh random bits, for the id of a new cluster.
     pub random: u128,
+    /// The [`Baseline::level`] of this build. A cluster with another one is ignored.
+    pub level: Level,
+}
+
+impl BootstrapConfig {
+    fn admits(&self, record: &ClusterRecord) -> bool {
+        record.id.has_token(self.token) && record.baseline.level == self.level
+    }
 }
 
 /// The bootstrap protocol of one node, without I/O.
@@ -114,8 +126,8 @@ pub struct BootstrapConfig {
 ///
 /// let ids = [NodeId::new(1), NodeId::new(2)];
 /// let [mut one, mut two] = ids.map(|node| {
-///     let incarnation = node.get().into();
-///     Bootstrap::new(BootstrapConfig { node, incarnation, token: 7, members: ids.into(), random: 42 })
+///     let (incarnation, members, level) = (node.get().into(), ids.into(), Default::default());
+///     Bootstrap::new(BootstrapConfig { node, incarnation, token: 7, members, random: 42, level })
 /// });
 /// two.request_init();
 /// while let Some(probe) = one.probe() {
@@ -252,7 +264,7 @@ impl Bootstrap {
             return;
         }
         match reply {
-            ProbeReply::Member(record) if record.id.has_token(search.config.token) => {
+            ProbeReply::Member(record) if search.config.admits(&record) => {
                 self.0 = State::Decided(record);
             }
             ProbeReply::Empty { incarnation, init_requested } => {
@@ -277,12 +289,12 @@ impl Bootstrap {
     /// If `from` is not an initial member, the cluster has grown since this node was configured,
     /// and probes might never reach it. Connections from initial members are ignored, because their
     /// replies also say whether this node is a founder.
-    pub fn on_inbound_connection(&mut self, from: NodeId, cluster: ClusterId) {
+    pub fn on_inbound_connection(&mut self, from: NodeId, cluster: ClusterRecord) {
         if let State::Searching(Search { config, .. }) = &self.0
             && !config.members.contains(&from)
-            && cluster.has_token(config.token)
+            && config.admits(&cluster)
         {
-            self.0 = State::Decided(ClusterRecord::joined(cluster));
+            self.0 = State::Decided(cluster);
         }
     }
 
@@ -298,7 +310,7 @@ impl Bootstrap {
     /// seen empty, and forms the cluster once all have confirmed.
     fn advance(&mut self) {
         let State::Searching(search) = &mut self.0 else { return };
-        let BootstrapConfig { node, token, members, random, .. } = &search.config;
+        let BootstrapConfig { node, token, members, random, level, .. } = &search.config;
         let is_requested = search.init_requests > 0 || !search.requesting_peers.is_empty();
         if !is_requested || members.first() != Some(node) || search.empty.len() < members.len() {
             // A later request needs fresh confirmations.
@@ -312,7 +324,8 @@ impl Bootstrap {
         if confirmed == members {
             let id = ClusterId::new(*token, *random);
             let founders = search.empty.clone();
-            self.0 = State::Decided(ClusterRecord { id, founders });
+            let baseline = Baseline::new(*level);
+            self.0 = State::Decided(ClusterRecord { id, founders, baseline });
         }
     }
 }

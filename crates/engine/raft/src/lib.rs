@@ -71,6 +71,7 @@
 //! | `log/`, `replication/`, `quorum.rs` | the in-memory log, replication and commitment |
 //! | `read/` | ReadIndex and leases |
 //! | `membership/`, `bootstrap.rs` | joint consensus, and forming a cluster |
+//! | `upgrade.rs` | taking over a cluster whose entries another release has applied |
 //! | `storage/` | full, damaged and rolled back disks |
 //! | `validate.rs`, `invariants.rs` | what a node checks about its peers, and about itself |
 //!
@@ -94,10 +95,11 @@ mod role;
 pub mod status;
 mod storage;
 pub mod types;
+pub mod upgrade;
 mod validate;
 
 pub use config::Config;
 pub use raft::Raft;
 pub use ready::{Input, Ready};
 pub use storage::stored;
-pub use types::{entry, level, mac, message, snapshot};
+pub use types::{baseline, entry, level, mac, message, snapshot};

@@ -59,6 +59,11 @@ impl<T> PendingRequests<T> {
         self.len
     }
 
+    pub(crate) fn contains(&self, number: u64) -> bool {
+        let found = self.slots.binary_search_by_key(&number, |slot| slot.0);
+        found.is_ok_and(|at| self.slots[at].1.is_some())
+    }
+
     pub(crate) fn get_mut(&mut self, number: u64) -> Option<&mut PendingRequest<T>> {
         self.slot(number)?.as_mut()
     }

@@ -28,6 +28,7 @@ use crate::hash::mix;
 use crate::input::{Input, Now, Ticket};
 use crate::pending::{Origin, PendingRequests};
 use crate::propose::pending::Proposals;
+use crate::propose::quiesce::Quiescence;
 use crate::read::pending::Reads;
 use crate::snapshot::catch_up::CatchUp;
 use crate::snapshot::checkpoint::Checkpoints;
@@ -93,6 +94,7 @@ pub struct Replica {
     /// The last index of the log when this process started.
     pub(crate) replay_end: Index,
     pub(crate) timer: Timer,
+    pub(crate) quiescence: Quiescence,
     /// The start number that each peer last accepted from this process.
     pub(crate) accepted_by: BTreeMap<NodeId, u64>,
     /// The highest start number, reported by a peer, for which this node has recorded a rollback.
@@ -122,12 +124,6 @@ impl Replica {
             reason = "the lower half of the session is taken on purpose"
         )]
         let number = config.session as u64 >> 2;
-        let mut snapshot_policy = SnapshotPolicy::default();
-        if raft.takes_checkpoints() && raft.snapshot().index > Index(0) {
-            // Unless `Input::CheckpointTaken` follows, the state was restored and is not saved yet.
-            snapshot_policy.on_installed(raft.snapshot());
-            snapshot_policy.wanted = true;
-        }
         Replica {
             check_forwarded: check_envelope::<Bytes>,
             is_transient: |_| false,
@@ -140,7 +136,7 @@ impl Replica {
             waiters: VecDeque::new(),
             reads: Reads::default(),
             apply: ApplyQueue::new(raft.snapshot().index),
-            snapshot_policy,
+            snapshot_policy: SnapshotPolicy::starting_from(&raft),
             checkpoints: Checkpoints::default(),
             exports: Exports::default(),
             fetcher: SnapshotFetcher::default(),
@@ -157,6 +153,7 @@ impl Replica {
             level_not_before: 0,
             replay_end: raft.last().index,
             timer: Timer::default(),
+            quiescence: Quiescence::default(),
             accepted_by: BTreeMap::new(),
             marked_for: 0,
             admin_requests: PendingRequests::default(),
@@ -183,15 +180,19 @@ impl Replica {
         self
     }
 
-    /// Replaces the empty Raft state of a node that has just been bootstrapped. Pending requests
-    /// keep waiting for a leader.
+    /// Replaces the empty Raft state of a node that has waited for its bootstrap or its upgrade.
+    /// Pending requests keep waiting for a leader.
     ///
     /// # Panics
     ///
-    /// Panics if this replica already has a log, or `raft` starts from a snapshot.
+    /// Panics if this replica already has a log.
     pub fn on_bootstrapped(&mut self, raft: Raft) {
         assert!(self.raft.last().index == Index(0), "a node is bootstrapped once");
-        assert!(raft.snapshot().index == Index(0), "a new log has no snapshot");
+        if raft.snapshot().index > Index(0) {
+            self.apply = ApplyQueue::new(raft.snapshot().index);
+            self.snapshot_policy = SnapshotPolicy::starting_from(&raft);
+        }
+        self.replay_end = raft.last().index;
         let is_full = self.raft.is_paused();
         self.raft = raft;
         self.raft.step(ready::Input::StateFull(is_full));
@@ -663,6 +664,7 @@ impl Replica {
         };
         self.apply.on_dispatched(first, last, self.now.monotonic_us);
         self.snapshot_policy.on_dispatched(&entries);
+        self.quiescence.on_dispatched(&entries);
         self.metrics.batches_dispatched += 1;
         self.metrics.entries_dispatched += entries.len() as u64;
         let mut waiters = Vec::with_capacity(self.waiters.len().min(entries.len()));

@@ -128,6 +128,9 @@ pub enum CommandKind {
     /// A group that a node has made of the commands of unrelated callers. It keeps far longer replies,
     /// because those callers cannot know of each other.
     Pack,
+    /// With the body `[1]`, makes the leader hold back all other commands and its timers, and with `[0]`
+    /// lets it continue. Otherwise like `Maintenance`.
+    Quiesce,
 }
 
 impl CommandKind {
@@ -157,6 +160,19 @@ impl Maintenance {
     pub fn command(self) -> CommandEnvelope {
         let body = Bytes::copy_from_slice(&[self as u8]);
         CommandEnvelope { kind: CommandKind::Maintenance, body, ..CommandEnvelope::default() }
+    }
+}
+
+impl CommandEnvelope {
+    /// Returns the [`CommandKind::Quiesce`] that begins or ends the hold.
+    pub fn quiesce(holds: bool) -> CommandEnvelope {
+        CommandEnvelope {
+            kind: CommandKind::Quiesce,
+            // A node could not open its session during the hold. The applier ignores this id.
+            request_id: Some(RequestId::Key("quiesce".into())),
+            body: Bytes::copy_from_slice(&[holds.into()]),
+            ..CommandEnvelope::default()
+        }
     }
 }
 

@@ -77,6 +77,13 @@ pub trait StateMachine: Send + 'static {
         MIN_FEATURE_LEVEL
     }
 
+    /// Returns whether this binary implements only its highest level, as Quorate's server does. All
+    /// nodes must then stop for a new level; see [`quorate_raft::upgrade`].
+    #[doc(hidden)]
+    fn has_one_level(&self) -> bool {
+        false
+    }
+
     /// Returns the feature level that a command needs, at least 1.
     ///
     /// While the cluster's level is lower, the proposal fails with

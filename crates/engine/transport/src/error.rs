@@ -126,6 +126,8 @@ pub enum RejectionCode {
     WrongCertificate,
     /// The accepting node has no cluster yet.
     NoCluster,
+    /// The nodes have different baselines, or one of them waits for an upgrade.
+    OtherBaseline,
     /// A code that this build does not know. The text gives the reason.
     Other(u8),
 }
@@ -143,6 +145,7 @@ impl fmt::Display for RejectionCode {
             RejectionCode::StaleStart => f.write_str("stale start"),
             RejectionCode::WrongCertificate => f.write_str("wrong certificate"),
             RejectionCode::NoCluster => f.write_str("no cluster yet"),
+            RejectionCode::OtherBaseline => f.write_str("upgrade in progress"),
             RejectionCode::Other(number) => write!(f, "reason {number}"),
         }
     }

@@ -13,16 +13,16 @@
 //! unnoticed until that many bytes had arrived.
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
-use quorate_raft::types::FORMAT_VERSION;
+use quorate_raft::types::FIRST_FORMAT;
 
 use crate::error::FrameError;
 
-/// The oldest version of the wire format that this build speaks. Rolling upgrades need it to be
-/// that of the previous minor release, but no release is published yet.
-pub const MIN_WIRE_VERSION: u16 = MAX_WIRE_VERSION;
+/// The oldest version of the wire format that this build speaks. The rolling upgrade of an
+/// application needs that of the previous release.
+pub const MIN_WIRE_VERSION: u16 = FIRST_FORMAT as u16;
 
 /// The newest version of the wire format that this build speaks.
-pub const MAX_WIRE_VERSION: u16 = FORMAT_VERSION as u16;
+pub const MAX_WIRE_VERSION: u16 = MIN_WIRE_VERSION;
 
 /// The length of a frame's header in bytes.
 pub const FRAME_HEADER_BYTES: usize = 12;

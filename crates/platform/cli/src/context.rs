@@ -144,7 +144,7 @@ pub(crate) async fn all_definitions(
 /// Parses a definition that the cluster has returned.
 pub(crate) fn parse_definition(found: &MachineDefinition) -> Result<Arc<Definition>, CliError> {
     let checked = quorate_machine::parse(&found.definition.to_string(), Format::Json);
-    checked.definition.ok_or_else(|| {
+    checked.runnable.ok_or_else(|| {
         CliError::new(Exit::Error, format!("cannot read the definition of {}", found.machine))
             .hint("use the same version of quorate as the cluster")
     })

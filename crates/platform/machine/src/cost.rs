@@ -1,7 +1,7 @@
 //! The cost of operations on the state, in the units of [`quorate_definition::meter`].
 //!
 //! Costs decide which commands are rejected, so changing one changes what `apply` does
-//! (`docs/reference/compatibility.md`).
+//! (`docs/internals/changing-formats.md`).
 
 use quorate_definition::meter::JSON_BYTES_PER_UNIT;
 

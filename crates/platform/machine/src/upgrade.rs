@@ -2,11 +2,9 @@
 //! [adding a field](crate::storage::record) cannot express. They have nothing to do with the
 //! migration of instances between versions of a machine.
 //!
-//! A migration must not run when a new binary starts: the nodes of a cluster would then store
-//! different things at the same log index, and an old node could not read the snapshot of a new
-//! one. So it runs in wake entries, in bounded steps, once the cluster has reached its feature
-//! level. Commands are applied between those steps, so the release must read both forms of an
-//! entry.
+//! A migration runs in wake entries, in bounded steps, so it delays no start, survives a kill at any
+//! point, and gives all nodes the same table at each log index. Commands are applied between those
+//! steps, so the release must read both forms of an entry.
 
 use std::io;
 
@@ -20,7 +18,7 @@ use crate::storage::Storage;
 use crate::storage::key::{Feature, Key};
 
 /// The table migrations of all releases. A migration's number is its 1-based position, so only ever
-/// append to this list. The list is empty because no release has been published yet.
+/// append to this list.
 pub(crate) const MIGRATIONS: &[StoreMigration] = &[];
 
 /// A migration of the storage format, which rewrites all table entries with one kind of key.

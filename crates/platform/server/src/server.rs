@@ -82,6 +82,10 @@ pub enum StartError {
     /// [`Server::open`] could not form its cluster of one node.
     #[error("{0}")]
     Init(#[from] InitError),
+    /// [`Server::open`] has found data of an earlier release that it cannot take over exactly. Nothing
+    /// was changed.
+    #[error("cannot upgrade the data: {0}")]
+    Upgrade(String),
     /// The node failed before it was ready.
     #[error("{0}")]
     Failed(#[from] NodeError),
@@ -98,6 +102,12 @@ impl Server {
         let node = server.node();
         if node.cluster_id().is_none() {
             node.init_cluster().await?;
+        }
+        if let Err(wait) = node.upgrade_begun().await {
+            server.shutdown_with_all().await;
+            return Err(StartError::Upgrade(format!(
+                "{wait}. In this program, that is `Client::begin_upgrade` after `Server::start`"
+            )));
         }
         tokio::select! {
             biased;
@@ -302,7 +312,10 @@ impl RunningServer {
             );
         }
         // The checkpoint spares the next start a replay. A failure of either call is already logged.
-        let _ = tokio::time::timeout(self.service.timeouts.shutdown, self.node().snapshot()).await;
+        if self.node().upgrade_wait().is_none() {
+            let _ =
+                tokio::time::timeout(self.service.timeouts.shutdown, self.node().snapshot()).await;
+        }
         let _ = self.node().shutdown_now().await;
         tracing::info!("server stopped");
     }

@@ -1,5 +1,7 @@
 //! Grows and upgrades a cluster of real processes while clients write to it.
 
+mod releases;
+
 use std::io::{self, Write};
 use std::net::{Ipv4Addr, TcpListener, TcpStream};
 use std::process::{Child, Command};
@@ -29,6 +31,13 @@ impl Drop for Process {
         self.0.kill().expect("a child can be killed");
         self.0.wait().expect("a child can be waited for");
     }
+}
+
+/// No outgoing connection uses 127.77.0.2 as its source address, so the ports chosen there stay free
+/// while a node is down. On systems without that address, this is localhost.
+fn host() -> Ipv4Addr {
+    let own = Ipv4Addr::new(127, 77, 0, 2);
+    if TcpListener::bind((own, 0)).is_ok() { own } else { Ipv4Addr::LOCALHOST }
 }
 
 /// Returns the status and the body, or `None` if the node does not respond. `request` is a method and
@@ -85,11 +94,7 @@ fn count_up(key: &str, http: &[String], is_done: &AtomicBool) -> (u64, Duration)
 #[test]
 fn a_cluster_grows_and_is_upgraded_in_one_round_without_failing_a_write() {
     let dir = tempfile::tempdir().unwrap();
-    // No outgoing connection uses 127.77.0.2 as its source address, so the ports chosen here stay
-    // free while a node is down. On systems without that address, use localhost.
-    let own = Ipv4Addr::new(127, 77, 0, 2);
-    let host = if TcpListener::bind((own, 0)).is_ok() { own } else { Ipv4Addr::LOCALHOST };
-    let listeners = [(); 8].map(|()| TcpListener::bind((host, 0)).unwrap());
+    let listeners = [(); 8].map(|()| TcpListener::bind((host(), 0)).unwrap());
     let addresses = listeners.map(|listener| listener.local_addr().unwrap().to_string());
     let (peers, http) = addresses.split_at(4);
     let run = |release: &str, arguments: &str| {

@@ -2,6 +2,7 @@
 
 mod cluster;
 mod kills;
+mod releases;
 mod simulation;
 
 use quorate::Json;

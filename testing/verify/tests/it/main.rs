@@ -8,6 +8,7 @@ mod damage;
 
 mod explore;
 mod failover;
+mod full_stop;
 mod run_config;
 mod seeds;
 mod shrink;

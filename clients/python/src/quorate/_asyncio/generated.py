@@ -48,6 +48,31 @@ class AsyncGenerated(AsyncBase):
         )
         return cast(types.MemberAdded, result)
 
+    async def begin_upgrade(
+        self,
+        *,
+        replay: bool | None = None,
+        without: Sequence[types.NodeId] | None = None,
+    ) -> types.UpgradeBegun:
+        """Lets an upgrade begin that is not exact.
+
+        Send it to any node that waits for one. With TLS, it needs the certificate of a node, or one
+        that `access.operators` lists.
+
+        It needs the role `operator`.
+
+        Args:
+            replay: Whether this release may apply the entries that no checkpoint covers. Their
+                results can then differ from those that the earlier release has acknowledged.
+            without: The voters that are down, and need not be asked for their checkpoints.
+
+        Raises:
+            QuorateError: Fails with `refused` if the nodes wait for more than the request allows.
+        """
+        body = {"replay": replay, "without": without}
+        result = await self._call("POST", path("cluster", "upgrade"), body=present(**body))
+        return cast(types.UpgradeBegun, result)
+
     async def compact_storage(self) -> types.MaintenanceStarted:
         """Starts removing deleted and purged data from the files of all nodes.
 
@@ -168,6 +193,17 @@ class AsyncGenerated(AsyncBase):
         result = await self._call("POST", path("cluster", "members", node, "promote"))
         return cast(types.MemberChanged, result)
 
+    async def quiesce_cluster(self) -> types.ClusterQuiesced:
+        """Brings all nodes to one checkpoint before an upgrade.
+
+        Writes and timers then wait until the nodes are restarted, or the cluster is resumed. Reads
+        continue.
+
+        It needs the role `operator`.
+        """
+        result = await self._call("POST", path("cluster", "quiesce"))
+        return cast(types.ClusterQuiesced, result)
+
     async def remove_member(self, node: types.NodeId) -> types.MemberChanged:
         """Removes a node permanently.
 
@@ -184,7 +220,7 @@ class AsyncGenerated(AsyncBase):
         return cast(types.MemberChanged, result)
 
     async def resume_cluster(self) -> types.ClusterResumed:
-        """Resumes a cluster that is paused after a restore.
+        """Resumes a cluster that is paused after a restore, or quiesced.
 
         Overdue timers then fire, and tasks start, even those that the old cluster has run since the
         backup. Queues that an operator has paused stay paused.

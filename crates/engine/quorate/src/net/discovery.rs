@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use quorate_raft::bootstrap::ClusterRecord;
+use quorate_raft::level::Level;
 use quorate_raft::types::{ClusterId, NodeId};
 use quorate_tls::Tls;
 use quorate_transport::{Inquiry, InquiryReply, JoinRequest, Question, SharedBootstrap};
@@ -31,6 +32,8 @@ pub(crate) struct Seeds {
     pub(crate) addresses: Vec<String>,
     pub(crate) token: u128,
     pub(crate) tls: Option<Tls>,
+    /// The level of the baseline of any cluster that this node can join.
+    pub(crate) level: Level,
 }
 
 /// The replies of all seeds to [`Question::Cluster`].
@@ -38,6 +41,8 @@ pub(crate) struct Seeds {
 pub(crate) struct Survey {
     /// The seeds that are members, with their clusters.
     members: Vec<(String, ClusterId)>,
+    /// The members whose baseline is of another level than this build.
+    at_other_level: BTreeSet<String>,
     /// Why each other seed was of no use.
     failures: Vec<String>,
     /// One of the failures that waiting does not fix.
@@ -75,7 +80,11 @@ impl Survey {
 }
 
 impl Seeds {
-    fn ask(&self, seed: &str, question: Question) -> impl Future<Output = InquiryReply> + use<> {
+    pub(crate) fn ask(
+        &self,
+        seed: &str,
+        question: Question,
+    ) -> impl Future<Output = InquiryReply> + use<> {
         let inquiry = Inquiry { token: self.token, question };
         let (seed, tls) = (seed.to_owned(), self.tls.clone());
         async move {
@@ -93,6 +102,10 @@ impl Seeds {
             match reply.await {
                 Ok(InquiryReply::Member { cluster, .. }) => {
                     survey.members.push((seed.clone(), cluster.id));
+                    if cluster.baseline.level != self.level {
+                        survey.at_other_level.insert(seed.clone());
+                        survey.failures.push(format!("{seed}: it is at another feature level"));
+                    }
                 }
                 Ok(InquiryReply::Refused(reason)) => {
                     survey.refusal = Some(format!("{seed}: {reason}"));
@@ -119,11 +132,11 @@ impl Seeds {
         loop {
             let survey = self.survey().await;
             survey.check(None)?;
-            let Survey { members, mut failures, refusal } = survey;
+            let Survey { members, at_other_level, mut failures, refusal } = survey;
             let mut refusal = refusal.filter(|_| members.is_empty());
-            for (seed, _) in members {
+            for (seed, _) in members.into_iter().filter(|(it, _)| !at_other_level.contains(it)) {
                 match self.ask(&seed, Question::Join(request.clone())).await {
-                    InquiryReply::Member { node, cluster }
+                    InquiryReply::Member { node, cluster, .. }
                         if request.id.is_none_or(|id| id == node) =>
                     {
                         tracing::info!(

@@ -34,7 +34,7 @@ impl NodeIdentity {
     ///
     /// # Errors
     ///
-    /// Fails if the directory cannot be read or has another format version, or if the identity is
+    /// Fails if the directory cannot be read or has an unknown format version, or if the identity is
     /// damaged.
     pub fn read(data_dir: impl AsRef<Path>) -> Result<Option<NodeIdentity>, StartError> {
         let data_dir = data_dir.as_ref();
@@ -51,7 +51,7 @@ impl NodeIdentity {
 
 /// The identity of a running node, and those that it remembers of its peers.
 pub(crate) struct IdentityStore {
-    /// `None` until the node belongs to a cluster.
+    /// `None` until the node belongs to a cluster, and while it waits for an upgrade.
     identity: Mutex<Option<Identity<RealDisk>>>,
     /// Whether handshakes say that this node is new or has lost data.
     catching_up: AtomicBool,
@@ -116,6 +116,9 @@ impl IdentityStore {
         direction: Direction,
         was_member: bool,
     ) -> Result<(), PeerError> {
+        if self.identity.lock().unwrap_or_else(PoisonError::into_inner).is_none() {
+            return Err(PeerError::Upgrading);
+        }
         if !self.members.may_connect(peer) {
             return Err(PeerError::UnknownNode);
         }

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use quorate_raft::membership::{AdminRefusal, Change};
 use quorate_raft::types::NodeId;
+use quorate_raft::upgrade::Standing;
 use quorate_replica::admin::{AdminRequest, ClusterError};
 use quorate_transport::{Inquiry, InquiryReply, JoinRequest, Question};
 use tokio::sync::{mpsc, oneshot};
@@ -42,6 +43,7 @@ pub(crate) async fn answer_inquiries(
 
 impl Node<()> {
     async fn answer(&self, Inquiry { token, question }: Inquiry, has_tls: bool) -> InquiryReply {
+        let waiting = self.inner.upgrade.borrow().as_ref().map(|it| it.upgrade.standing());
         let Some(cluster) = self.inner.bootstrap.with(|state| state.record().cloned()) else {
             return unavailable("it is not in a cluster yet");
         };
@@ -53,14 +55,16 @@ impl Node<()> {
         if self.inspect(|status| status.removed) {
             return unavailable("it was removed from its cluster");
         }
+        let last = self.inner.published.borrow().last;
+        let standing = waiting.unwrap_or(Standing::Running { baseline: cluster.baseline, last });
         match question {
-            Question::Cluster => InquiryReply::Member { node: self.id(), cluster },
+            Question::Cluster => InquiryReply::Member { node: self.id(), cluster, standing },
             Question::AddressOf(node) => match self.current_address(node) {
                 Some(address) => InquiryReply::Address(address),
                 None => unavailable("it is not connected to that member"),
             },
             Question::Join(request) => match self.admit(request).await {
-                Ok(node) => InquiryReply::Member { node, cluster },
+                Ok(node) => InquiryReply::Member { node, cluster, standing },
                 Err(reply) => reply,
             },
         }

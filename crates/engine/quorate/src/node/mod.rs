@@ -11,6 +11,7 @@ mod inquiries;
 mod propose;
 mod read;
 mod storage;
+mod upgrade;
 mod wait;
 
 use std::fmt;
@@ -41,6 +42,7 @@ use crate::error::{MetadataTooLarge, NodeError, StatusError};
 use crate::runtime::event::{Event, Inbox};
 use crate::runtime::executor::Executor;
 use crate::runtime::proposals::ProposalQueue;
+use crate::runtime::upgrade::PendingUpgrade;
 use crate::status::{MAX_METADATA_BYTES, Member, MemberStatus, NodeStatus, Published};
 use crate::telemetry::metrics::{Counters, Metrics};
 use crate::telemetry::traces::{ProposalTrace, TraceReceiver};
@@ -98,6 +100,8 @@ pub(crate) struct Inner {
     pub(crate) stop: CancellationToken,
     pub(crate) counters: Arc<Counters>,
     pub(crate) bootstrap: Arc<SharedBootstrap>,
+    /// Set while the node waits for an upgrade.
+    pub(crate) upgrade: watch::Sender<Option<PendingUpgrade>>,
     pub(crate) init_policy: InitPolicy,
     /// The random id of the data directory.
     pub(crate) incarnation: u128,

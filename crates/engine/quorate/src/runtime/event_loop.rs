@@ -37,6 +37,7 @@ use super::maintenance;
 use super::proposals::{Callers, ProposalQueue};
 use super::receiver::DrainingReceiver;
 use super::tickets::Tickets;
+use super::upgrade::PendingUpgrade;
 use super::workers::Jobs;
 use super::workers::applier::{ApplierJob, Readable};
 use super::workers::log::LogJob;
@@ -79,6 +80,7 @@ pub(super) struct EventLoop {
     pub(super) inbound: ListenerHandle,
     pub(super) identities: Arc<IdentityStore>,
     pub(super) bootstrap: Arc<SharedBootstrap>,
+    pub(super) upgrade: watch::Sender<Option<PendingUpgrade>>,
     pub(super) jobs: Jobs,
     /// Set once the workers run.
     pub(super) applier: Option<Weak<Mutex<dyn Readable>>>,
@@ -509,8 +511,9 @@ impl EventLoop {
 
     /// Connects to the peers that `membership` requires.
     pub(super) fn update_links(&self, membership: &Membership) {
-        // The members would reject a removed node, so it stops connecting.
-        let peers = if self.removed { BTreeMap::new() } else { self.addresses.peers(membership) };
+        // The members would reject a removed node, and one that waits for an upgrade.
+        let is_apart = self.removed || self.upgrade.borrow().is_some();
+        let peers = if is_apart { BTreeMap::new() } else { self.addresses.peers(membership) };
         self.peers.update(membership, &peers);
     }
 
@@ -571,6 +574,7 @@ impl EventLoop {
             status: self.status(),
             members: Member::list(&self.replica.raft().membership(), &self.addresses),
             is_membership_committed: self.replica.raft().is_membership_committed(),
+            last: self.replica.raft().last(),
             replica,
             snapshot_through,
         }));
@@ -585,7 +589,10 @@ impl EventLoop {
             // The log still has the data. What an earlier compaction has removed is not known.
             storage.compacted_index = Index(0);
         }
+        let status = NodeStatus::new(&self.info, &self.replica);
+        let wait = self.upgrade.borrow().as_ref().map(|pending| pending.wait.to_string());
         NodeStatus {
+            upgrade: wait.or(status.upgrade.clone()),
             storage,
             bootstrapping: self.bootstrap.cluster().is_none(),
             divergences: self.counters.divergences.get(),
@@ -602,7 +609,7 @@ impl EventLoop {
                 .collect(),
             elections: self.elections.clone(),
             stalls: self.stalls(),
-            ..NodeStatus::new(&self.info, &self.replica)
+            ..status
         }
     }
 

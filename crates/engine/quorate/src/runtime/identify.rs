@@ -32,6 +32,16 @@ const ANY_LOCAL_PORT: &str = "127.0.0.1:0";
 /// How long a name server may delay the comparison of two addresses.
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(1);
 
+/// The feature levels of the binary.
+#[derive(Copy, Clone)]
+pub(super) struct Levels {
+    /// The highest one that it supports.
+    pub(super) max: Level,
+    /// The same if it supports no other, and otherwise the default. Its cluster's baseline must have
+    /// this level.
+    pub(super) baseline: Level,
+}
+
 /// Who a node is, and what its settings say about the others.
 pub(super) struct Identified {
     pub(super) id: NodeId,
@@ -49,7 +59,7 @@ pub(super) struct Identified {
 /// Binds the node's socket and identifies the node. If it joins, its data directory remembers that.
 pub(super) async fn identify(
     options: &mut NodeOptions,
-    max_level: Level,
+    Levels { max: max_level, baseline: level }: Levels,
 ) -> Result<(Identified, TcpListener), StartError> {
     let stored = NodeIdentity::read(&options.data_dir)?;
     let known_id = known_id(options, stored)?;
@@ -60,7 +70,7 @@ pub(super) async fn identify(
     }
     let others = peers.iter().map(|peer| peer.address.clone()).filter(|other| *other != address);
     let token = token_hash(&options.cluster_token);
-    let seeds = Seeds { addresses: others.collect(), token, tls: options.tls.clone() };
+    let seeds = Seeds { addresses: others.collect(), token, tls: options.tls.clone(), level };
     if peers.is_empty() {
         peers.push(Peer::from((known_id.unwrap_or(NodeId::new(1)), &address)));
     }

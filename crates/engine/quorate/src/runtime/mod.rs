@@ -3,7 +3,8 @@
 //! [`start`] lets a node [`identify`] itself, assembles it and hands it to the [`supervisor`]. The
 //! [`event_loop`] owns the replica: it feeds it the [`event`]s from its inbox and passes blocking work
 //! to the [`workers`]. [`shared_loop`] decides on which thread it does so. An initial member with an empty
-//! data directory goes through [`bootstrap`] first.
+//! data directory goes through [`bootstrap`] first, and a node with data of an earlier level through
+//! [`upgrade`].
 
 mod appeal;
 mod bootstrap;
@@ -24,5 +25,6 @@ pub(crate) mod state_dir;
 mod storage;
 mod supervisor;
 mod tickets;
+pub(crate) mod upgrade;
 pub(crate) mod waiters;
 pub(crate) mod workers;

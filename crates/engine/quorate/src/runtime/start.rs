@@ -7,7 +7,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use quorate_persist::{SnapshotDir, state};
+use quorate_persist::SnapshotDir;
 use quorate_raft::config::Config as RaftConfig;
 use quorate_raft::level::Level;
 use quorate_raft::raft::Raft;
@@ -25,21 +25,21 @@ use tokio::runtime::{self, Handle};
 use tokio::sync::{Semaphore, broadcast, mpsc, oneshot, watch};
 use tokio_util::sync::CancellationToken;
 
-use super::appeal::Appeal;
 use super::clock::Clock;
 use super::comparison::Comparison;
 use super::event::{Event, Inbox};
 use super::event_loop::EventLoop;
 use super::executor::Executor;
-use super::identify::{Identified, identify};
+use super::identify::{Identified, Levels, identify};
 use super::logging::ReplayLog;
 use super::proposals::ProposalQueue;
 use super::receiver::DrainingReceiver;
 use super::shared_loop::Dispatcher;
 use super::state_dir::RealStateDir;
-use super::storage::{self, Opened, Storage};
+use super::storage::{self, Loaded, Opened, Storage, load};
 use super::supervisor::{Shutdown, Supervisor};
 use super::tickets::Tickets;
+use super::upgrade::PendingUpgrade;
 use super::waiters::MAX_WAITERS;
 use super::workers::{self, WorkerContext};
 use crate::builder::NodeOptions;
@@ -113,6 +113,8 @@ pub(crate) async fn start<S: StateMachine>(
     let has_database = machine.database().is_some();
     let has_storage = has_database || machine.on_disk().is_some();
     let supported = Level::supported_with(machine.max_feature_level());
+    let baseline = if machine.has_one_level() { supported } else { Level::default() };
+    let levels = Levels { max: supported, baseline };
 
     let identify = move |mut sender: Started<_>| {
         let result =
@@ -124,7 +126,7 @@ pub(crate) async fn start<S: StateMachine>(
                 }
                 let result = runtime.block_on(async {
                     tokio::select! {
-                        result = identify(&mut options, supported) => result,
+                        result = identify(&mut options, levels) => result,
                         () = sender.closed() => Err(abandoned("the caller has stopped waiting")),
                     }
                 });
@@ -141,7 +143,7 @@ pub(crate) async fn start<S: StateMachine>(
         Ok((event_loop, links)) => {
             let mut applier = Applier::new(machine, supported, SessionLimits::default());
             applier.skip(skipped);
-            let parts = Parts { options, identified, socket, applier, supported, has_database };
+            let parts = Parts { options, identified, socket, applier, levels, has_database };
             let failed = event_loop.block_on(run(parts, links.handle(), sender));
             // Handshakes write to the data directory, so they must end before the caller moves it.
             drop(links);
@@ -194,8 +196,7 @@ struct Parts<S: StateMachine> {
     identified: Identified,
     socket: TcpListener,
     applier: Applier<S>,
-    /// The highest feature level that the binary supports.
-    supported: Level,
+    levels: Levels,
     has_database: bool,
 }
 
@@ -210,11 +211,12 @@ async fn run<S: StateMachine>(
         Ok(parts) => parts,
         Err(error) => return Some((started, error)),
     };
-    if let Storage::Empty(..) = assembled.storage {
-        // Bootstrapping waits for the other members, so the caller gets its handle first.
+    if let Storage::Empty(..) | Storage::Outdated(..) = assembled.storage {
+        // The node waits for the other members, so the caller gets its handle first.
         drop(started.send(Ok(node)));
         let shutdown = assembled.shutdown.clone();
-        match assembled.bootstrap().await {
+        let is_empty = matches!(assembled.storage, Storage::Empty(..));
+        match if is_empty { assembled.bootstrap().await } else { assembled.upgrade().await } {
             Ok(supervisor) => supervisor.run().await,
             Err(cause) => shutdown.finish(cause).await,
         }
@@ -232,16 +234,18 @@ async fn run<S: StateMachine>(
 
 /// Creates all parts of a node and connects them to each other.
 fn assemble<S: StateMachine>(
-    Parts { options, identified, socket, mut applier, supported, has_database }: Parts<S>,
+    Parts { options, identified, socket, mut applier, levels, has_database }: Parts<S>,
     links: &Handle,
 ) -> Result<(Assembled<S>, Node<S>), StartError> {
-    let config = options.config.clone();
+    let supported = levels.max;
+    let mut config = options.config.clone();
+    config.auto_raise_feature_level &= levels.baseline != supported;
     let has_tls = options.tls.is_some();
     let has_listed_ids = options.peers.iter().all(|peer| peer.id.is_some());
     let state_dir = RealStateDir(options.data_dir.clone());
     let identities = Arc::new(IdentityStore::new());
     let Opened { disk, storage, state, stored, bootstrap, incarnation } =
-        storage::open(&options, &mut applier, &identified, supported, &identities)?;
+        storage::open(&options, &mut applier, &identified, levels, &identities)?;
     let Identified { id, address, configured, initial, is_listed, seeds } = identified;
     let init_policy = options.init_policy(is_listed);
     let bootstrap = Arc::new(SharedBootstrap::new(bootstrap));
@@ -271,12 +275,15 @@ fn assemble<S: StateMachine>(
     };
     let unusable = |source| StartError::Data { directory: options.data_dir.clone(), source };
     let snapshots = SnapshotDir { disk: disk.clone(), options: snapshot_options };
-    let loaded =
-        state::load(&mut applier, &snapshots, &state_dir, state, &stored).map_err(unusable)?;
-    if applier.is_on_disk() && loaded.is_none() && applier.applied().index > Index(0) {
-        tracing::info!(last = %applier.applied(), "restored the state from a snapshot");
-    }
-    let outvoted = storage::check_divergence(&applier, &disk, &stored).map_err(unusable)?;
+    let maintenance = Arc::new(super::maintenance::Shared::default());
+    let (loaded, upgrade) = match &storage {
+        Storage::Outdated(_, _, upgrade) => (Loaded::default(), Some(PendingUpgrade::new(upgrade))),
+        Storage::Empty(..) | Storage::Open(_) => {
+            let loaded = load(&mut applier, &snapshots, &state_dir, state, &stored, &maintenance);
+            (loaded.map_err(unusable)?, None)
+        }
+    };
+    let upgrade = watch::Sender::new(upgrade);
 
     let (raft_config, replica_config) =
         replica_config(id, &config, addresses.known_at_start(), supported, incarnation)?;
@@ -287,12 +294,7 @@ fn assemble<S: StateMachine>(
     if config.retain_log {
         replica.step(Input::RetainLog(Some(Index(0))));
     }
-    let maintenance = Arc::new(super::maintenance::Shared::default());
-    *maintenance.outvoted_at() = outvoted.map(|mark| mark.index);
-    if let Some(Input::CheckpointTaken { name }) = &loaded {
-        maintenance.set_checkpoint(name.last);
-    }
-    if let Some(input) = loaded {
+    if let Some(input) = loaded.input {
         replica.step(input);
     }
 
@@ -312,6 +314,7 @@ fn assemble<S: StateMachine>(
         replica: replica.status().metrics,
         members: Member::list(&replica.raft().membership(), &addresses),
         is_membership_committed: false,
+        last: replica.raft().last(),
         snapshot_through: Index(0),
     }));
     let (exit_sender, exit) = watch::channel(None);
@@ -333,6 +336,7 @@ fn assemble<S: StateMachine>(
         stop: CancellationToken::new(),
         counters,
         bootstrap: Arc::clone(&bootstrap),
+        upgrade: upgrade.clone(),
         init_policy,
         incarnation,
         backups: BackupSource::new(
@@ -374,6 +378,7 @@ fn assemble<S: StateMachine>(
         inbound,
         identities,
         bootstrap,
+        upgrade,
         jobs,
         applier: None,
         maintenance: Arc::clone(&workers.maintenance),
@@ -396,7 +401,7 @@ fn assemble<S: StateMachine>(
         rejected_by_quorum: false,
         elections: Vec::new(),
         comparison: Comparison::default(),
-        appeal: outvoted.map(Appeal::new),
+        appeal: loaded.appeal,
         replay_log: ReplayLog::new(),
     };
     event_loop.update_links(&event_loop.replica.raft().membership());

@@ -1,17 +1,24 @@
 //! Opens a node's data directory at startup.
 
+use quorate_persist::upgrade::survey;
+use quorate_persist::{SnapshotDir, state};
 use quorate_raft::bootstrap::{Bootstrap, BootstrapConfig};
 use quorate_raft::entry::HardState;
-use quorate_raft::level::Level;
+use quorate_raft::level::{Level, LevelTooNew};
 use quorate_raft::stored::Stored;
+use quorate_raft::types::Index;
+use quorate_raft::upgrade::Upgrade;
 use quorate_replica::apply::Applier;
+use quorate_replica::input::Input;
 use quorate_replica::state_machine::{Digest, StateMachine};
 use quorate_wal::{
     DataDir, DivergenceMark, Identity, Log, LogError, LogOptions, NodeRecord, Owner, RealDisk,
     StateStorage,
 };
 
-use super::identify::Identified;
+use super::appeal::Appeal;
+use super::identify::{Identified, Levels};
+use super::maintenance;
 use super::state_dir::RealStateDir;
 use crate::builder::{InitPolicy, NodeOptions};
 use crate::config::Config;
@@ -22,6 +29,8 @@ use crate::net::identity::{IdentityStore, random_u128, token_hash};
 pub(super) enum Storage {
     /// The node has no cluster yet, and therefore no log.
     Empty(DataDir<RealDisk>, NodeRecord),
+    /// The data is of an earlier level, and must not change yet.
+    Outdated(DataDir<RealDisk>, NodeRecord, Box<Upgrade>),
     Open(Box<Log<RealDisk>>),
 }
 
@@ -41,7 +50,7 @@ pub(super) fn open<S: StateMachine>(
     options: &NodeOptions,
     applier: &mut Applier<S>,
     identified: &Identified,
-    max_level: Level,
+    Levels { max: max_level, baseline: level }: Levels,
     identities: &IdentityStore,
 ) -> Result<Opened, StartError> {
     let node = identified.id;
@@ -53,6 +62,9 @@ pub(super) fn open<S: StateMachine>(
         let disk = RealDisk::open(&options.data_dir)?;
         let dir = DataDir::open(disk.clone())?;
         let record = NodeRecord::open_or_create(&dir, node, new_incarnation)?;
+        let stored_level = record.cluster.as_ref().map(|cluster| cluster.baseline.level);
+        LevelTooNew::check(stored_level.unwrap_or_default(), level)
+            .map_err(LogError::LevelTooNew)?;
         let state = RealStateDir(options.data_dir.clone())
             .open(applier, options.config.max_unsaved_bytes)?;
         let cluster = match &record.cluster {
@@ -65,12 +77,27 @@ pub(super) fn open<S: StateMachine>(
             {
                 return Err(LogError::TokenMismatch { found: cluster.id });
             }
+            Some(cluster) if cluster.baseline.level != level => {
+                let upgrade =
+                    Box::new(survey(&dir, Owner { cluster: cluster.id, node }, level, state)?);
+                let bootstrap = Bootstrap::member(cluster.clone());
+                let stored = Stored::from_entries(HardState::default(), Vec::new());
+                let incarnation = record.incarnation;
+                let storage = Storage::Outdated(dir, record, upgrade);
+                return Ok(Opened { disk, storage, state, stored, bootstrap, incarnation });
+            }
             Some(cluster) => cluster.id,
             None => {
                 let members = identified.initial.keys().copied().collect();
                 let incarnation = record.incarnation;
-                let mut bootstrap =
-                    Bootstrap::new(BootstrapConfig { node, incarnation, token, members, random });
+                let mut bootstrap = Bootstrap::new(BootstrapConfig {
+                    node,
+                    incarnation,
+                    token,
+                    members,
+                    random,
+                    level,
+                });
                 if matches!(
                     options.init_policy(identified.is_listed),
                     InitPolicy::Implicit | InitPolicy::AtStart
@@ -134,8 +161,37 @@ pub(super) fn open_log(
     Ok((log, stored, identity))
 }
 
+/// What the event loop must know about the state from which it starts.
+#[derive(Default)]
+pub(super) struct Loaded {
+    /// The first input for the replica.
+    pub(super) input: Option<Input>,
+    pub(super) appeal: Option<Appeal>,
+}
+
+/// Brings the state machine to the state with which the log continues.
+pub(super) fn load<S: StateMachine>(
+    applier: &mut Applier<S>,
+    snapshots: &SnapshotDir<RealDisk>,
+    state_dir: &RealStateDir,
+    storage: StateStorage,
+    stored: &Stored,
+    maintenance: &maintenance::Shared,
+) -> Result<Loaded, LogError> {
+    let input = state::load(applier, snapshots, state_dir, storage, stored)?;
+    if applier.is_on_disk() && input.is_none() && applier.applied().index > Index(0) {
+        tracing::info!(last = %applier.applied(), "restored the state from a snapshot");
+    }
+    let outvoted = check_divergence(applier, &snapshots.disk, stored)?;
+    *maintenance.outvoted_at() = outvoted.map(|mark| mark.index);
+    if let Some(Input::CheckpointTaken { name }) = &input {
+        maintenance.set_checkpoint(name.last);
+    }
+    Ok(Loaded { input, appeal: outvoted.map(Appeal::new) })
+}
+
 /// Returns the mark of a node that was outvoted, unless applying its log again cannot clear it.
-pub(super) fn check_divergence<S: StateMachine>(
+fn check_divergence<S: StateMachine>(
     applier: &Applier<S>,
     disk: &RealDisk,
     stored: &Stored,

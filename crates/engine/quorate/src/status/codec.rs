@@ -22,7 +22,7 @@ wire! { extensible struct NodeStatus {
     commit_index, applied_index, base_index, snapshot_index, lease, damaged_entries, snapshot_lost,
     store_damaged, storage, pending_proposals, voters, voters_active, timer_lag, log_time_offset_ms,
     divergences, state_checksum, certificate_expiry, ca_expiry, fsync_latency, commit_latency,
-    feature_level, max_feature_level, peers, elections, entries_to_replay, stalls
+    feature_level, max_feature_level, peers, elections, entries_to_replay, stalls, upgrade
 } }
 
 wire! { extensible struct PeerStatus {
@@ -69,6 +69,7 @@ impl NodeStatus {
     fn strings_mut(&mut self) -> Vec<&mut String> {
         let mut strings = vec![&mut self.version, &mut self.peer_address];
         strings.extend(self.api_address.as_mut());
+        strings.extend(self.upgrade.as_mut());
         strings.extend(self.storage.verification.as_mut().and_then(|found| found.error.as_mut()));
         for peer in &mut self.peers {
             strings.push(&mut peer.address);
@@ -106,6 +107,7 @@ mod tests {
             disk_full: true,
             catching_up: true,
             bootstrapping: true,
+            upgrade: None,
             term: Term(7),
             leader: Some(NodeId::new(2)),
             last_index: Index(100),

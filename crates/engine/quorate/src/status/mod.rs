@@ -13,7 +13,7 @@ pub use prometheus_client::registry::Registry as MetricsRegistry;
 use quorate_raft::entry::Membership;
 pub use quorate_raft::level::Level;
 use quorate_raft::status::Role;
-use quorate_raft::types::{Index, NodeId, Term};
+use quorate_raft::types::{EntryId, Index, NodeId, Term};
 use quorate_replica::replica::Replica;
 pub use quorate_replica::status::Histogram;
 use quorate_replica::status::ReplicaMetrics;
@@ -29,6 +29,8 @@ pub use crate::telemetry::metrics::Metrics;
 /// The largest value for [`Node::set_metadata`](crate::Node::set_metadata), in bytes.
 #[doc(hidden)]
 pub const MAX_METADATA_BYTES: usize = 256 << 10;
+const QUIESCED: &str = "the cluster is quiesced. Stop all nodes and start them with the new release, or \
+                        continue with `quorate cluster resume`";
 /// A sole voter's lease never expires, so the status needs a cap.
 const MAX_REPORTED_LEASE: Duration = Duration::from_secs(3_600);
 
@@ -146,6 +148,9 @@ pub struct NodeStatus {
     pub entries_to_replay: u64,
     /// How long each stage of the node has been without progress.
     pub stalls: Stalls,
+    /// Why the node accepts no commands, if it is part of a full-stop upgrade.
+    #[doc(hidden)]
+    pub upgrade: Option<String>,
 }
 
 /// For each stage of a node, how long it has had work and completed none. Part of [`NodeStatus`].
@@ -288,6 +293,8 @@ pub(crate) struct Published {
     pub(crate) status: NodeStatus,
     pub(crate) members: Vec<Member>,
     pub(crate) is_membership_committed: bool,
+    /// The last entry of the log.
+    pub(crate) last: EntryId,
     pub(crate) replica: ReplicaMetrics,
     /// The last index of the newest snapshot or checkpoint that a backup can use.
     pub(crate) snapshot_through: Index,
@@ -364,6 +371,7 @@ impl NodeStatus {
             elections: Vec::new(),
             entries_to_replay: replica.entries_to_replay(),
             stalls: Stalls::default(),
+            upgrade: replica.is_quiesced().then(|| QUIESCED.to_owned()),
         }
     }
 }

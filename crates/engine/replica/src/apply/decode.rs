@@ -59,6 +59,7 @@ pub(crate) fn check_envelope<C: Codec>(bytes: &Bytes) -> Result<(), DecodeError>
         CommandKind::OpenSession
         | CommandKind::Maintenance
         | CommandKind::QueryLevel
+        | CommandKind::Quiesce
         | CommandKind::RaiseLevel
         | CommandKind::Wake => Ok(()),
     }

@@ -82,11 +82,11 @@ impl Replica {
         self.timer.wake = Some((self.propose_internal(CommandKind::Wake, Bytes::new()), None));
     }
 
-    /// Returns when to propose the next wake entry. `None` on a follower, without a timer, or while
-    /// one is in flight.
+    /// Returns when to propose the next wake entry. `None` on a follower, without a timer, while
+    /// one is in flight, or while the cluster is quiesced.
     pub(crate) fn next_wake_tick(&self) -> Option<u64> {
         let wake_at_ms = self.timer.wake_at_ms?;
-        if self.timer.wake.is_some() {
+        if self.timer.wake.is_some() || self.is_quiesced() {
             return None;
         }
         let left_ms = wake_at_ms.saturating_sub(self.raft.next_entry_ms()?);

@@ -1,11 +1,12 @@
 //! Proposals: admission, forwarding to the leader, and retries under the same request id. Every
 //! caller gets exactly one response.
 //!
-//! `pending` holds the proposals in flight, and `level` holds back those that need a higher feature
-//! level.
+//! `pending` holds the proposals in flight. `level` holds back those that need a higher feature
+//! level, and `quiesce` holds back all of them before an upgrade.
 
 mod level;
 pub(crate) mod pending;
+pub(crate) mod quiesce;
 
 use std::collections::BTreeSet;
 
@@ -177,7 +178,11 @@ impl Replica {
             proposal.resent = proposal.sent;
             if leader == self.raft.node() {
                 proposal.stage = Stage::Submitted;
-                self.raft.step(ready::Input::Propose { ticket: number, command, timestamp_ms });
+                if self.may_submit(number, &command) {
+                    self.raft.step(ready::Input::Propose { ticket: number, command, timestamp_ms });
+                } else {
+                    self.retry(number, false);
+                }
                 continue;
             }
             proposal.stage = Stage::Forwarded(leader);

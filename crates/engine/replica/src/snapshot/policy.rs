@@ -12,6 +12,7 @@
 use std::collections::VecDeque;
 
 use quorate_raft::entry::Entry;
+use quorate_raft::raft::Raft;
 use quorate_raft::snapshot::SnapshotId;
 use quorate_raft::types::{EntryId, Index};
 
@@ -44,6 +45,17 @@ pub(crate) struct SnapshotPolicy {
 }
 
 impl SnapshotPolicy {
+    /// The policy of a node that starts with `raft`.
+    pub(crate) fn starting_from(raft: &Raft) -> SnapshotPolicy {
+        let mut policy = SnapshotPolicy::default();
+        if raft.takes_checkpoints() && raft.snapshot().index > Index(0) {
+            // Unless `Input::CheckpointTaken` follows, the state was restored and is not saved yet.
+            policy.on_installed(raft.snapshot());
+            policy.wanted = true;
+        }
+        policy
+    }
+
     pub(crate) fn on_dispatched(&mut self, entries: &[Entry]) {
         self.entries += entries.iter().map(|entry| count_commands(entry) as u64).sum::<u64>();
         self.dispatched_bytes +=

@@ -182,7 +182,7 @@ fn put_head(out: &mut BytesMut, tag: u8, len: usize) {
 
 /// The version of the envelope format that this binary writes and reads.
 const VERSION: u8 = 1;
-const KINDS: [CommandKind; 8] = [
+const KINDS: [CommandKind; 9] = [
     CommandKind::User,
     CommandKind::OpenSession,
     CommandKind::RaiseLevel,
@@ -191,6 +191,7 @@ const KINDS: [CommandKind; 8] = [
     CommandKind::Maintenance,
     CommandKind::QueryLevel,
     CommandKind::Pack,
+    CommandKind::Quiesce,
 ];
 const TAG_BODY: u8 = 0;
 const TAG_SESSION: u8 = 1;

@@ -68,6 +68,7 @@ impl CommandEnvelope {
             | CommandKind::Group
             | CommandKind::Pack
             | CommandKind::QueryLevel
+            | CommandKind::Quiesce
             | CommandKind::Maintenance => Ok(()),
         }
     }

@@ -17,6 +17,7 @@ pub mod commit;
 mod damage;
 mod disk_full;
 pub mod election;
+pub(crate) mod full_stop;
 pub mod linearizable;
 pub mod log_matching;
 pub mod log_time;

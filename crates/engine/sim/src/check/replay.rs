@@ -16,9 +16,11 @@ use quorate_replica::session::SessionLimits;
 
 use super::log_matching::last_index;
 use super::violation::Violation;
+use crate::node::full_stop::NEW_LEVEL;
 use crate::rng::{HASH_START, hash_content};
 use crate::workload::combined::CombinedMachine;
 use crate::workload::extension::Extension;
+use crate::workload::ledger::NEW_RULES;
 
 /// Records all applied entries of a run, and hashes of the nodes' states at selected log indexes.
 /// The final check replays the entries and compares the hashes.
@@ -26,7 +28,8 @@ use crate::workload::extension::Extension;
 pub(crate) struct Replay {
     /// All applied entries, starting at index 1.
     entries: Vec<Entry>,
-    seen: BTreeMap<Index, Observation>,
+    /// By whether the new release of a full-stop upgrade had the state, and by index.
+    seen: BTreeMap<(bool, Index), Observation>,
 }
 
 /// The state of a node after an entry.
@@ -62,11 +65,14 @@ impl Replay {
         applier: &Applier<CombinedMachine>,
     ) -> Result<(), Violation> {
         let index = applier.applied().index;
-        if index == Index(0) || applier.state().user().is_some() {
+        // Before its first command, the new release has whatever checkpoint its baseline names.
+        let is_inherited =
+            applier.level() == NEW_LEVEL && applier.state().ledger().list(NEW_RULES).is_empty();
+        if index == Index(0) || applier.state().user().is_some() || is_inherited {
             return Ok(());
         }
         let now = Observation { node, when, hashes: hashes_of(applier) };
-        let first = *self.seen.entry(index).or_insert(now);
+        let first = *self.seen.entry((applier.level() == NEW_LEVEL, index)).or_insert(now);
         compare(index, &now, first.hashes, &format!("{} {}", first.node, first.when))
     }
 
@@ -83,7 +89,7 @@ impl Replay {
         let machine = CombinedMachine::new(NodeId::new(REPLAYING), None, extension);
         let mut applier = Applier::new(machine, Level::MAX, limits.clone());
         let mut rest = self.entries.as_slice();
-        for (index, observation) in &self.seen {
+        for ((_, index), observation) in self.seen.iter().take_while(|((is_new, _), _)| !is_new) {
             let len = rest.iter().take_while(|entry| entry.id.index <= *index).count();
             let (entries, behind) = rest.split_at(len);
             rest = behind;

@@ -83,11 +83,12 @@ pub(crate) fn heal(
     assert!(healed.len() >= quorum, "damage leaves a quorum of healthy disks");
     // Heal all nodes after a membership change, because the quorum might need any of them. Also
     // heal all nodes during a repair, because any of them may hold the only copy of a lost entry. A
-    // bootstrap needs all initial members, and a wiped node needs a quorum without it.
+    // bootstrap needs all initial members, and a wiped node needs a quorum without it. After
+    // a full stop, any node may be the only one with the state.
     let repairing = members.values().any(|member| {
         matches!(member.disk_state(), DiskState::Repairing | DiskState::Wiped) || !member.has_run()
     });
-    let all = rng.chance(500) || env.members_change || repairing;
+    let all = rng.chance(500) || env.members_change || repairing || env.full_stop.is_some();
     while !all && healed.len() > quorum {
         let one = *rng.pick(&healed).expect("some node is healed");
         healed.retain(|node| *node != one);

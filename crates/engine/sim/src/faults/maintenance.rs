@@ -20,7 +20,7 @@ impl FaultInjector {
         let node = *rng.pick(&env.nodes).expect("a cluster has nodes");
         if rng.chance(400) {
             let maintenance = *rng.pick(&Maintenance::ALL).expect("the list is not empty");
-            let request = Box::new(self.probes.next_maintenance(maintenance));
+            let request = Box::new(self.probes.next_maintenance(maintenance.command()));
             env.after(rng.below(env.profile.faults.pause_us + 1), Event::Request { node, request });
         }
         let Some(member) = members.get_mut(&node) else { return };

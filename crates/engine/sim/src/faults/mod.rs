@@ -5,6 +5,7 @@
 pub mod class;
 mod corruption;
 mod forgery;
+pub(crate) mod full_stop;
 pub mod heal;
 mod lease_attack;
 mod maintenance;

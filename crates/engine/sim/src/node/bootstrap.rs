@@ -7,10 +7,12 @@
 
 use std::collections::BTreeMap;
 
-use quorate_raft::bootstrap::{Bootstrap, BootstrapConfig, Probe, ProbeReply};
-use quorate_raft::types::{ClusterId, NodeId};
+use quorate_raft::bootstrap::{Bootstrap, BootstrapConfig, ClusterRecord, Probe, ProbeReply};
+use quorate_raft::level::Level;
+use quorate_raft::types::NodeId;
 use quorate_wal::{DataDir, LogError, NodeRecord};
 
+use super::full_stop::NEW_LEVEL;
 use super::{STOPPED_PAUSE_US, SimNode};
 use crate::check::Violation;
 use crate::faults::wipes;
@@ -58,7 +60,7 @@ enum Action {
     /// The reply of `from` arrives.
     Reply { from: NodeId, probe: Probe, reply: ProbeReply },
     /// A member that joined later connects to the process.
-    Call { from: NodeId, cluster: ClusterId },
+    Call { from: NodeId, cluster: ClusterRecord },
 }
 
 impl SimNode {
@@ -84,6 +86,7 @@ impl SimNode {
             token: TOKEN,
             members: env.voters.iter().copied().collect(),
             random: fresh << 32,
+            level: if env.runs_new_release(self.node) { NEW_LEVEL } else { Level::default() },
         });
         let mut process = Bootstrapping { pid, record, state, is_asked: false };
         process.follow_operator(env);
@@ -190,11 +193,12 @@ fn act(
 fn schedule_calls(env: &mut Env, members: &BTreeMap<NodeId, SimNode>, pid: ProcessId) {
     for (&from, member) in members {
         if !env.voters.contains(&from)
-            && let Some((_, cluster)) = member.process_identity()
+            && let Some(running) = &member.running
             && env.network.carries(from, pid.node)
             && env.wipes.rng.chance(20)
         {
             // No delay, so that the cluster cannot have been replaced when the call arrives.
+            let cluster = ClusterRecord { founders: BTreeMap::new(), ..running.cluster().clone() };
             let action = Action::Call { from, cluster };
             env.after(0, Event::Bootstrap(Box::new(Step { pid, action })));
         }

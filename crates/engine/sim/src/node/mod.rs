@@ -9,6 +9,7 @@ pub(crate) mod clock;
 mod config;
 pub(crate) mod connections;
 mod duplicate;
+pub mod full_stop;
 mod levels;
 pub(crate) mod process;
 pub(crate) mod rollout;
@@ -25,7 +26,7 @@ use quorate_replica::admin::AdminRequest;
 use quorate_replica::apply::Applier;
 use quorate_replica::input::{Input, Now};
 use quorate_replica::wire;
-use quorate_wal::{LogError, owner_of};
+use quorate_wal::{LogError, Owner, owner_of};
 
 use self::bootstrap::Bootstrapping;
 pub use self::clock::TICK_US;
@@ -61,6 +62,8 @@ pub struct SimNode {
     running: Option<Process>,
     /// The process, while it belongs to no cluster. Invariant: `None` if `running` is set.
     bootstrapping: Option<Bootstrapping>,
+    /// The process, while it waits for a full-stop upgrade. Invariant: `None` if `running` is set.
+    waiting: Option<full_stop::Waiting>,
     /// Whether the node has run Raft on its current disk.
     has_run: bool,
     clock: Clock,
@@ -145,6 +148,7 @@ impl SimNode {
             starts: 0,
             running: None,
             bootstrapping: None,
+            waiting: None,
             has_run: false,
             clock: Clock::new(clock_per_mille),
             monotonic: None,
@@ -321,6 +325,11 @@ impl SimNode {
         self.running.as_ref().is_some_and(|running| running.raft().role() == Role::Leader)
     }
 
+    /// Whether the node runs, and would hold back commands as a leader.
+    pub(crate) fn is_quiesced(&self) -> bool {
+        self.running.as_ref().is_some_and(Process::is_quiesced)
+    }
+
     /// Whether the node runs and campaigns.
     pub fn is_candidate(&self) -> bool {
         self.running.as_ref().is_some_and(|running| running.raft().role() == Role::Candidate)
@@ -414,7 +423,11 @@ impl SimNode {
     /// # Errors
     /// When the log has lost durable data, or does not open although the disk is intact.
     pub fn start(&mut self, env: &mut Env) -> Result<(), Violation> {
-        if self.running.is_some() || self.bootstrapping.is_some() || self.retired {
+        if self.running.is_some()
+            || self.bootstrapping.is_some()
+            || self.waiting.is_some()
+            || self.retired
+        {
             return Ok(());
         }
         self.starts += 1;
@@ -441,7 +454,10 @@ impl SimNode {
             return Ok(None);
         };
         env.enter_cluster(self.node, cluster).map_err(StartError::Violation)?;
-        if env.is_replaced {
+        let owner = Owner { cluster, node: self.node };
+        if env.is_replaced
+            || self.begin_upgrade(env, pid, owner, fresh).map_err(StartError::Disk)?
+        {
             return Ok(None);
         }
         Process::start(pid, self.disk.clone(), cluster, fresh, self.clock, env).map(Some)
@@ -499,7 +515,10 @@ impl SimNode {
     /// Kills the node's process. If `power` is true, the node also loses power, so unsynced data
     /// may be lost or torn. Otherwise all written data stays.
     pub fn crash(&mut self, env: &mut Env, power: bool) {
-        if self.running.take().is_none() && self.bootstrapping.take().is_none() {
+        if self.running.take().is_none()
+            && self.bootstrapping.take().is_none()
+            && self.waiting.take().is_none()
+        {
             return;
         }
         if power {

@@ -1,11 +1,13 @@
 //! The real log over a simulated disk, opened as a node opens it.
 
+use quorate_raft::bootstrap::ClusterRecord;
 use quorate_raft::entry::{Entry, Membership};
 use quorate_raft::level::Level;
 use quorate_raft::stored::Stored;
 use quorate_raft::types::{ClusterId, EntryId, GroupId, Index, NodeId, StartId};
 use quorate_wal::{
-    DataDir, Identity, Log, LogError, LogOptions, Owner, SnapshotOptions, StateStorage, owner_of,
+    DataDir, Identity, Log, LogError, LogOptions, NodeRecord, Owner, SnapshotOptions, StateStorage,
+    owner_of,
 };
 
 use crate::disk::SimDisk;
@@ -66,10 +68,16 @@ pub fn open(
     max_window_bytes: usize,
     segment_bytes: u64,
 ) -> Result<(Log<SimDisk>, Stored, Vec<Entry>), LogError> {
-    let cluster = owner_of(disk)?.map_or(CLUSTER, |owner| owner.cluster);
+    let record = NodeRecord::read(disk)?.and_then(|record| record.cluster);
+    let ClusterRecord { id: cluster, baseline, .. } =
+        record.unwrap_or(ClusterRecord::joined(CLUSTER));
     let storage = disk.state_storage();
-    let options =
-        LogOptions { cluster, storage, ..options(voters, max_window_bytes, segment_bytes) };
+    let options = LogOptions {
+        cluster,
+        storage,
+        baseline,
+        ..options(voters, max_window_bytes, segment_bytes)
+    };
     let (log, stored) = Log::open(DataDir::open(disk.clone())?, options)?;
     let entries = held(&log, disk, &stored)?;
     Ok((log, stored, entries))

@@ -34,6 +34,8 @@ pub(crate) struct CombinedMachine {
     guest_storage: Option<Arc<dyn Storage>>,
     /// Set if the user's state machine has a database. It is dropped after `user`.
     database: Option<DatabaseFiles>,
+    /// Whether this is the new release of a full-stop upgrade.
+    pub(crate) has_one_level: bool,
 }
 
 struct DatabaseFiles {
@@ -72,6 +74,7 @@ impl CombinedMachine {
         CombinedMachine {
             ledger,
             user,
+            has_one_level: false,
             storage: None,
             guest_unsaved_bytes: 0,
             guest_storage: None,
@@ -102,6 +105,7 @@ impl CombinedMachine {
         disk.set_stores(stores);
         let ledger = Ledger::new(extension);
         let mut machine = CombinedMachine {
+            has_one_level: false,
             ledger,
             user,
             storage,
@@ -163,6 +167,10 @@ impl StateMachine for CombinedMachine {
 
     fn is_entry_full(&self) -> bool {
         self.ledger.is_entry_full()
+    }
+
+    fn has_one_level(&self) -> bool {
+        self.has_one_level
     }
 
     fn digest(&self) -> Option<Digest> {

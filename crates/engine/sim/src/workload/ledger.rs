@@ -9,7 +9,8 @@ use std::path::Path;
 use bytes::Bytes;
 use quorate_raft::types::{EntryId, Index};
 use quorate_replica::state_machine::{
-    Checkpoint, Codec, Context, DecodeError, Files, OnDisk, Snapshot, StateMachine,
+    Checkpoint, Codec, Context, DecodeError, Files, MIN_FEATURE_LEVEL, OnDisk, Snapshot,
+    StateMachine,
 };
 use quorate_store::{Slice, Store, Table};
 
@@ -239,6 +240,16 @@ impl Ledger {
         }
     }
 
+    /// Lists the entry if the new release of a full-stop upgrade applies it. Returns the level that
+    /// decides the reply, which is the same in both releases, so that all other checks still hold.
+    fn note_level(&mut self, context: &Context) -> u16 {
+        if context.level != FULL_STOP_LEVEL {
+            return context.level;
+        }
+        self.lists.entry(NEW_RULES).or_default().push(context.entry.index.0);
+        MIN_FEATURE_LEVEL
+    }
+
     /// How many commands have been applied.
     pub fn fingerprints_len(&self) -> usize {
         self.fingerprints.len()
@@ -282,7 +293,7 @@ impl StateMachine for Ledger {
             command.value,
             // Hash the feature level too: a node that applied a command at a different level than
             // its peers then gets a different state.
-            u64::from(context.level),
+            u64::from(self.note_level(context)),
             context.epoch,
         ];
         self.fingerprint = words.into_iter().fold(self.fingerprint, hash_word);
@@ -332,6 +343,7 @@ impl StateMachine for Ledger {
     fn wake(&mut self, context: &Context) {
         assert!(context.entry.index > self.last.index, "timers fire in the order of the log");
         self.last = context.entry;
+        self.note_level(context);
         let is_overdue =
             self.next_timer_ms().is_some_and(|due_ms| due_ms + OVERDUE_MS <= context.timestamp_ms);
         if let Some(machine) = &mut self.extension
@@ -501,3 +513,8 @@ const VALUES_AT_ONCE: usize = 64;
 /// The id of the shared list, to which all clients append values. Each client also has its own
 /// list, whose id is the client's number. Client numbers start at 1.
 pub const SHARED: u32 = 0;
+
+/// The only feature level of the new release in a full-stop upgrade.
+pub(crate) const FULL_STOP_LEVEL: u16 = 3;
+/// The id of the list with the indexes of the entries that were applied at that level.
+pub(crate) const NEW_RULES: u32 = u32::MAX;

@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use quorate_raft::types::Index;
-use quorate_replica::request::{CommandEnvelope, Maintenance, RequestId};
+use quorate_replica::request::{CommandEnvelope, RequestId};
 use quorate_replica::state_machine::Codec;
 
 use crate::check::Violation;
@@ -83,10 +83,10 @@ impl Probes {
     }
 
     /// Builds the request for a maintenance entry.
-    pub(crate) fn next_maintenance(&mut self, maintenance: Maintenance) -> Request {
+    pub(crate) fn next_maintenance(&mut self, command: CommandEnvelope) -> Request {
         let name = self.next_name();
         self.maintenance.insert(name.operation);
-        Request { name, kind: RequestKind::Propose(maintenance.command()) }
+        Request { name, kind: RequestKind::Propose(command) }
     }
 
     /// Handles the response to a test read or write that the simulator sent during a fault.

@@ -7,6 +7,7 @@ use quorate_raft::types::{ClusterId, NodeId};
 
 use crate::check::user_machine::UserMachineCheck;
 use crate::check::{Checks, Violation};
+use crate::faults::full_stop::FullStop;
 use crate::faults::wipes::Wipes;
 use crate::node::connections::Duplicates;
 use crate::rng::{HASH_START, Rng, hash_word};
@@ -45,6 +46,8 @@ pub struct Env {
     /// disks. That ends the run.
     pub(crate) is_replaced: bool,
     pub(crate) wipes: Wipes,
+    /// Set if the run has a full-stop upgrade.
+    pub(crate) full_stop: Option<FullStop>,
     /// The simulated network between the nodes.
     pub network: Network,
     /// The nodes that run twice: one process on the original disk, and a second process on a copy.
@@ -106,6 +109,7 @@ impl Env {
             cluster: None,
             is_replaced: false,
             wipes: Wipes::draw(seed, &profile),
+            full_stop: None,
             voters,
             profile,
             network,
@@ -134,6 +138,11 @@ impl Env {
             Vec::new()
         };
         if members.is_empty() { self.nodes.clone() } else { members }
+    }
+
+    /// Whether `node` starts with the new release of a full-stop upgrade.
+    pub(crate) fn runs_new_release(&self, node: NodeId) -> bool {
+        self.full_stop.as_ref().is_some_and(|it| !self.faulty || it.installed.contains(&node))
     }
 
     /// Records that `node` starts in `cluster`.

@@ -7,6 +7,7 @@ use quorate_replica::effect::FetchPurpose;
 use quorate_wal::ReadPlan;
 
 use crate::node::bootstrap::Step;
+use crate::node::full_stop::Answers;
 use crate::workload::request::{ClientId, Request, Response};
 
 /// A scheduled event of the simulation. An event for a running node identifies its process
@@ -56,6 +57,10 @@ pub enum Event {
     Fault,
     /// A node without a cluster takes a step of the bootstrap protocol.
     Bootstrap(Box<Step>),
+    /// A node that waits for a full-stop upgrade has asked its peers.
+    Upgrade(Box<Answers>),
+    /// The operator of that upgrade acts.
+    Operate,
     /// A node is started again.
     Restart(NodeId),
     /// A started node connects to a peer. The peer either accepts the connection, or replies that

@@ -23,9 +23,10 @@ use crate::check::user_machine::UserMachineCheck;
 use crate::check::{Violation, abstention};
 use crate::disk::SimDisk;
 use crate::faults::FaultInjector;
+use crate::faults::full_stop::FullStop;
 use crate::faults::heal;
 use crate::node::clock::TICK_US;
-use crate::node::{DiskState, Frame, SimNode, bootstrap, rollout};
+use crate::node::{DiskState, Frame, SimNode, bootstrap, full_stop, rollout};
 use crate::rng::{Rng, hash_word};
 use crate::runner::coverage;
 use crate::runner::profile::{Profile, SECOND_US};
@@ -192,6 +193,14 @@ impl World {
             client.add_extension(&mut extension);
         }
         self.env.extension = Some(Box::new(extension));
+        self
+    }
+
+    /// Lets an operator upgrade the cluster to a release that implements only a new feature level.
+    /// The profile must not lose or damage data, because for a while only one node may have the state.
+    #[must_use]
+    pub fn with_full_stop(mut self, seed: u64) -> World {
+        FullStop::schedule(&mut self.env, seed);
         self
     }
 
@@ -370,7 +379,9 @@ impl World {
                 member(&mut self.members, pid.node).on_work(env, pid, work)?
             }
             Event::Deliver { from, to, kind, body, sent_us, cluster, is_bulk } => {
-                if !env.network.lost_in_reset(sent_us, from, to, is_bulk) {
+                let is_apart =
+                    env.full_stop.as_ref().is_some_and(|it| it.check.separates(from, to));
+                if !is_apart && !env.network.lost_in_reset(sent_us, from, to, is_bulk) {
                     let frame = Frame { from: from.node, kind, body, cluster };
                     member(&mut self.members, to).on_message(env, frame)?;
                 }
@@ -394,6 +405,8 @@ impl World {
             Event::Fault => {}
             Event::Restart(node) => member(&mut self.members, node).start(env)?,
             Event::Bootstrap(step) => bootstrap::step(env, &mut self.members, *step)?,
+            Event::Upgrade(answers) => full_stop::decide(env, &mut self.members, *answers)?,
+            Event::Operate => self.faults.operate(env, &mut self.members),
             Event::Handshake { from, to } => handshake(env, &mut self.members, from, to),
             Event::Reconnect { from, to } => reconnect(env, &mut self.members, from, to),
             Event::RollBackDisk(node) => {
@@ -517,6 +530,8 @@ impl World {
             let member = &self.members[&node];
             if !member.is_running() {
                 Some("a healed node is down")
+            } else if self.env.full_stop.is_some() && member.baseline().is_none() {
+                Some("a healed node is not upgraded")
             } else if matches!(member.disk_state(), DiskState::Repairing | DiskState::Wiped) {
                 Some("a healed node has not recovered its lost data")
             } else if member.state().is_none_or(|state| state.next_timer_ms().is_some()) {
@@ -584,6 +599,13 @@ impl World {
         env.checks.replay.check_final(&env.profile.limits.tables, env.extension.as_deref())?;
         if let Some(user_check) = &mut env.user_check {
             user_check.check_final()?;
+        }
+        if let Some(full_stop) = &env.full_stop {
+            env.count(if full_stop.check.has_replayed() {
+                "full stop: replay"
+            } else {
+                "full stop: exact"
+            });
         }
         if !env.recorder.check()? {
             env.count(abstention::SEARCH_LIMIT);

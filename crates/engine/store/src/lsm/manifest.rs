@@ -9,7 +9,7 @@ use std::io;
 use std::path::Path;
 use std::sync::Arc;
 
-use quorate_raft::types::{FORMAT_VERSION, Index};
+use quorate_raft::types::{FIRST_FORMAT, Index, is_readable};
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_128;
 
@@ -51,7 +51,7 @@ impl Manifest {
             compacted: version.compacted.0,
             runs: runs.collect(),
         };
-        let mut bytes = postcard::to_extend(&manifest, vec![FORMAT_VERSION])
+        let mut bytes = postcard::to_extend(&manifest, vec![FIRST_FORMAT])
             .expect("numbers and byte strings can be encoded");
         bytes.extend(xxh3_128(&bytes).to_le_bytes());
         bytes
@@ -63,9 +63,11 @@ impl Manifest {
             body.split_first().filter(|_| xxh3_128(body).to_le_bytes() == *checksum)
         });
         let (&format, body) = checked.ok_or_else(|| damaged(path, "wrong checksum"))?;
-        if format != FORMAT_VERSION {
-            let message =
-                format!("{} has the format {format}, not {FORMAT_VERSION}", path.display());
+        if !is_readable(format) {
+            let message = format!(
+                "{} has the format {format}, which this binary does not read",
+                path.display()
+            );
             return Err(io::Error::new(io::ErrorKind::Unsupported, message));
         }
         postcard::from_bytes(body).map_err(|error| damaged(path, error))

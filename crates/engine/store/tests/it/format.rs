@@ -8,7 +8,7 @@ use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 
 use quorate_raft::types::on_disk::Storage;
-use quorate_raft::types::{FORMAT_VERSION, Index};
+use quorate_raft::types::{FIRST_FORMAT, Index};
 use quorate_sim::disk::SimDisk;
 use quorate_sim::rng::Rng;
 use quorate_store::{LsmTuning, Reader, Store};
@@ -36,7 +36,7 @@ fn golden(name: &str) -> PathBuf {
 
 /// The golden manifest lacks its version and checksum, because other formats raise that version too.
 fn golden_disk() -> SimDisk {
-    let mut manifest = vec![FORMAT_VERSION];
+    let mut manifest = vec![FIRST_FORMAT];
     manifest.extend(fs::read(golden("manifest.bin")).unwrap());
     manifest.extend(xxh3_128(&manifest).to_le_bytes());
     let disk = SimDisk::new(Rng::new(0));

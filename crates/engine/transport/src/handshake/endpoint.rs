@@ -4,6 +4,7 @@
 use std::fmt;
 use std::sync::Arc;
 
+use quorate_raft::baseline::Baseline;
 use quorate_raft::types::{ClusterId, GroupId, NodeId, StartId};
 use quorate_tls::{Holder, PeerCertificate, Tls};
 
@@ -73,6 +74,9 @@ pub enum PeerError {
         /// The id of the peer's most recent start that this node has seen.
         known: StartId,
     },
+    /// This node has not opened its log, because it waits for an upgrade.
+    #[error("this node waits for an upgrade")]
+    Upgrading,
     /// The check failed, because the file of known peers cannot be read or written.
     #[error("{0}")]
     CheckFailed(String),
@@ -111,6 +115,14 @@ impl PeerError {
                 text: format!(
                     "{peer} has been a member with a newer data directory since it last used this one: start it with that directory, or with \
                      an empty one"
+                ),
+            },
+            PeerError::Upgrading => HandshakeRejection {
+                code: RejectionCode::OtherBaseline,
+                known_start: None,
+                text: format!(
+                    "{local} runs a release with a new feature level, and waits to upgrade: stop all nodes and start them with \
+                     that release, or start the earlier release on {local} again"
                 ),
             },
             PeerError::CheckFailed(_) => HandshakeRejection {
@@ -172,6 +184,39 @@ impl Endpoint {
     pub(crate) fn identity_for(&self, peer: NodeId) -> Identity {
         let cluster = self.bootstrap.cluster().unwrap_or(ClusterId::NIL);
         Identity { cluster, incarnation: (self.incarnation_for)(peer), ..self.identity }
+    }
+
+    /// The baseline of this node's cluster, or the default if it has none.
+    pub(crate) fn baseline(&self) -> Baseline {
+        self.bootstrap
+            .with(|state| state.record().map(|record| record.baseline))
+            .unwrap_or_default()
+    }
+
+    /// Checks that `peer` applies entries as this node does.
+    pub(crate) fn check_baseline(
+        &self,
+        peer: NodeId,
+        theirs: &Baseline,
+    ) -> Result<(), (HandshakeRejection, String)> {
+        let (node, own) = (self.identity.node, self.baseline());
+        if own == *theirs {
+            return Ok(());
+        }
+        let text = if own.level == theirs.level {
+            format!(
+                "{node} and {peer} have begun different upgrades: start the one that finds no leader with an empty data directory"
+            )
+        } else {
+            let (newer, older) =
+                if own.level.includes(theirs.level) { (node, peer) } else { (peer, node) };
+            format!(
+                "{newer} has been upgraded to a new feature level: start {older} with the same release"
+            )
+        };
+        let rejection =
+            HandshakeRejection { code: RejectionCode::OtherBaseline, text, known_start: None };
+        Err((rejection, format!("this node has {own:?}, the peer {theirs:?}")))
     }
 }
 

@@ -1,16 +1,19 @@
 //! Inquiries: single questions to the node at an address, in place of a handshake. A node uses them
 //! to find and join its cluster, so they need neither its own id nor that of the other node.
 
+use std::collections::BTreeMap;
+
 use quorate_raft::bootstrap::ClusterRecord;
 use quorate_raft::level::Level;
 use quorate_raft::membership::MAX_ADDRESS_BYTES;
-use quorate_raft::types::NodeId;
+use quorate_raft::types::{EntryId, Index, NodeId};
+use quorate_raft::upgrade::{Consent, Report, Standing};
 use quorate_tls::{Stream, Tls};
 use tokio::sync::{mpsc, oneshot};
 
 use super::message::{
     HandshakeFields, Hello, KIND_INQUIRY, KIND_INQUIRY_REPLY, decode_envelope, encode_envelope,
-    put_record, put_text, read_response, write_message,
+    put_optional, put_record, put_text, read_response, write_message,
 };
 use crate::config::TransportConfig;
 use crate::error::{HandshakeError, LinkError};
@@ -57,6 +60,8 @@ pub enum InquiryReply {
         node: NodeId,
         /// Its cluster.
         cluster: ClusterRecord,
+        /// Where the receiver stands in an upgrade.
+        standing: Standing,
     },
     /// The address that [`Question::AddressOf`] asks for.
     Address(String),
@@ -166,10 +171,11 @@ impl InquiryReply {
             put_text(&mut body, text);
         };
         match self {
-            InquiryReply::Member { node, cluster } => {
+            InquiryReply::Member { node, cluster, standing } => {
                 body.push(0);
                 body.extend_from_slice(&node.get().to_le_bytes());
                 put_record(&mut body, cluster);
+                put_standing(&mut body, standing);
             }
             InquiryReply::Address(address) => text(1, address),
             InquiryReply::Unavailable(reason) => text(2, reason),
@@ -186,7 +192,11 @@ impl InquiryReply {
         let (KIND_INQUIRY_REPLY, rest) = decode_envelope(bytes)? else { return Err(MALFORMED) };
         let mut fields = HandshakeFields { rest };
         let reply = match fields.array()? {
-            [0] => InquiryReply::Member { node: fields.node()?, cluster: fields.record()? },
+            [0] => {
+                let (node, cluster) = (fields.node()?, fields.record()?);
+                let standing = take_standing(&mut fields, &cluster)?;
+                InquiryReply::Member { node, cluster, standing }
+            }
             [1] => InquiryReply::Address(fields.text()?),
             [2] => InquiryReply::Unavailable(fields.text()?),
             [3] => InquiryReply::Refused(fields.text()?),
@@ -197,4 +207,67 @@ impl InquiryReply {
     }
 }
 
+/// Appends optional fields. The baseline of a running node is in its cluster's record.
+fn put_standing(body: &mut Vec<u8>, standing: &Standing) {
+    let numbers = |all: &[u64]| all.iter().flat_map(|it| it.to_le_bytes()).collect::<Vec<_>>();
+    match standing {
+        Standing::Running { last: EntryId::ZERO, .. } => {}
+        Standing::Running { last, .. } => {
+            put_optional(body, TAG_LAST, &numbers(&[last.term.0, last.index.0]));
+        }
+        Standing::Waiting { level, report, consent } => {
+            let without = numbers(&Vec::from_iter(consent.without.iter().map(|it| it.get())));
+            let value = [&level.to_bytes()[..], &[consent.replay.into()], &without];
+            put_optional(body, TAG_WAITING, &value.concat());
+            let Some(report) = report else { return };
+            let Report { checkpoint, saved_command: saved, last_command, last, .. } = report;
+            let indexes = [
+                checkpoint.0,
+                saved.term.0,
+                saved.index.0,
+                last_command.0,
+                last.term.0,
+                last.index.0,
+            ];
+            let level = report.checkpoint_level.to_bytes();
+            let value = [&level[..], &[report.is_voter.into()], &numbers(&indexes)];
+            put_optional(body, TAG_REPORT, &value.concat());
+        }
+    }
+}
+
+fn take_standing(
+    fields: &mut HandshakeFields<'_>,
+    cluster: &ClusterRecord,
+) -> Result<Standing, HandshakeError> {
+    let mut values = BTreeMap::new();
+    fields.optional(|tag, value| drop(values.insert(tag, value.to_vec())))?;
+    let field = |tag| values.get(&tag).map(|value| HandshakeFields { rest: value });
+    let id = |from: &mut HandshakeFields<'_>| Ok(EntryId::new(from.number()?, from.number()?));
+    let Some(mut waiting) = field(TAG_WAITING) else {
+        let last = field(TAG_LAST).map_or(Ok(EntryId::ZERO), |mut from| id(&mut from))?;
+        return Ok(Standing::Running { baseline: cluster.baseline, last });
+    };
+    let level = Level::from_bytes(waiting.array()?);
+    let mut consent = Consent { replay: waiting.array()? == [1], ..Consent::default() };
+    while !waiting.rest.is_empty() {
+        consent.without.insert(waiting.node()?);
+    }
+    let report = field(TAG_REPORT).map(|mut from| {
+        Ok(Report {
+            checkpoint_level: Level::from_bytes(from.array()?),
+            is_voter: from.array()? == [1],
+            checkpoint: Index(from.number()?),
+            saved_command: id(&mut from)?,
+            last_command: Index(from.number()?),
+            last: id(&mut from)?,
+        })
+    });
+    Ok(Standing::Waiting { level, report: report.transpose()?, consent })
+}
+
+/// The optional fields of [`InquiryReply::Member`], besides the baseline.
+const TAG_LAST: u16 = 5;
+const TAG_WAITING: u16 = 6;
+const TAG_REPORT: u16 = 7;
 const MALFORMED: HandshakeError = HandshakeError::Malformed { what: "invalid inquiry or reply" };

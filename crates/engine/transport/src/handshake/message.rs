@@ -13,6 +13,7 @@
 
 use std::ops::RangeInclusive;
 
+use quorate_raft::baseline::Baseline;
 use quorate_raft::bootstrap::{ClusterRecord, Probe, ProbeReply};
 use quorate_raft::types::{ClusterId, GroupId, MAX_NUMBER, NodeId, StartId};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
@@ -41,6 +42,8 @@ pub struct Hello {
     /// Set if the sender has no cluster yet. The response is then [`HandshakeResponse::Probed`] or
     /// a rejection.
     pub probe: Option<Probe>,
+    /// The baseline of the sender's cluster.
+    pub baseline: Baseline,
 }
 
 /// The purpose of a connection. A node opens one connection of each kind to each peer, so that a
@@ -63,6 +66,8 @@ pub struct HandshakeAck {
     /// The incarnation (the id of the data directory) and the `StartId` of the node that accepts
     /// the connection.
     pub storage: StorageIdentity,
+    /// The baseline of its cluster. Release 0.2.0 accepts any, so the connecting node checks it too.
+    pub baseline: Baseline,
 }
 
 /// The response to a [`Hello`].
@@ -103,6 +108,7 @@ impl Hello {
             ];
             put_optional(&mut body, TAG_PROBE, &fields.concat());
         }
+        put_baseline(&mut body, &self.baseline);
         encode_envelope(KIND_HELLO, &body)
     }
 
@@ -130,12 +136,14 @@ impl Hello {
             class: ConnectionClass::Messages,
             rolled_back: false,
             probe: None,
+            baseline: Baseline::default(),
         };
         let incarnation = u128::from_le_bytes(fields.array()?);
         let start = fields.start()?;
         let mut class = ConnectionClass::Messages;
         let mut rolled_back = false;
         let mut probe = None;
+        let baseline = fields.baseline()?;
         fields.optional(|tag, value| match tag {
             TAG_CLASS if value == [CLASS_BULK] => class = ConnectionClass::Bulk,
             TAG_ROLLED_BACK => rolled_back = true,
@@ -154,6 +162,7 @@ impl Hello {
             class,
             rolled_back,
             probe,
+            baseline,
             ..hello
         })
     }
@@ -237,6 +246,7 @@ impl HandshakeResponse {
                 if ack.storage.rolled_back {
                     put_optional(&mut body, TAG_ROLLED_BACK, &[]);
                 }
+                put_baseline(&mut body, &ack.baseline);
                 encode_envelope(KIND_ACCEPTED, &body)
             }
             HandshakeResponse::Probed(reply) => encode_envelope(KIND_PROBED, &encode_reply(reply)),
@@ -269,6 +279,7 @@ impl HandshakeResponse {
                     start: fields.start()?,
                     rolled_back: false,
                 },
+                baseline: fields.baseline()?,
             }),
             KIND_PROBED => HandshakeResponse::Probed(fields.reply()?),
             KIND_REJECTED => {
@@ -310,6 +321,7 @@ impl RejectionCode {
             RejectionCode::StaleStart => 8,
             RejectionCode::WrongCertificate => 9,
             RejectionCode::NoCluster => 10,
+            RejectionCode::OtherBaseline => 11,
             RejectionCode::Other(number) => number,
         }
     }
@@ -326,6 +338,7 @@ impl RejectionCode {
             8 => RejectionCode::StaleStart,
             9 => RejectionCode::WrongCertificate,
             10 => RejectionCode::NoCluster,
+            11 => RejectionCode::OtherBaseline,
             other => RejectionCode::Other(other),
         }
     }
@@ -486,17 +499,35 @@ impl<'a> HandshakeFields<'a> {
         Ok(u64::from_le_bytes(self.array()?))
     }
 
+    /// Decodes a term or an index.
+    pub(super) fn number(&mut self) -> Result<u64, HandshakeError> {
+        let number = Some(self.u64()?).filter(|number| *number <= MAX_NUMBER);
+        number.ok_or(HandshakeError::Malformed { what: "a number is out of range" })
+    }
+
     pub(super) fn text(&mut self) -> Result<String, HandshakeError> {
         let length = usize::from(self.u16()?);
         Ok(String::from_utf8_lossy(self.take(length)?).into_owned())
     }
 
+    /// Decodes a record, which must end the fixed fields.
     pub(super) fn record(&mut self) -> Result<ClusterRecord, HandshakeError> {
         let mut record = ClusterRecord::joined(ClusterId(self.array()?));
         for _ in 0..self.u16()? {
             record.founders.insert(self.node()?, self.u64()?);
         }
-        Ok(record)
+        Ok(ClusterRecord { baseline: self.baseline()?, ..record })
+    }
+
+    /// Finds the baseline among the optional fields, without consuming them.
+    fn baseline(&self) -> Result<Baseline, HandshakeError> {
+        let mut baseline = Some(Baseline::default());
+        HandshakeFields { rest: self.rest }.optional(|tag, value| {
+            if tag == TAG_BASELINE {
+                baseline = Baseline::from_bytes(value);
+            }
+        })?;
+        baseline.ok_or(HandshakeError::Malformed { what: "invalid baseline" })
     }
 
     fn probe(&mut self) -> Result<Probe, HandshakeError> {
@@ -545,13 +576,22 @@ fn encode_reply(reply: &ProbeReply) -> Vec<u8> {
     }
 }
 
-pub(super) fn put_record(body: &mut Vec<u8>, ClusterRecord { id, founders }: &ClusterRecord) {
+/// Appends a record, which must end the fixed fields.
+pub(super) fn put_record(body: &mut Vec<u8>, record: &ClusterRecord) {
+    let ClusterRecord { id, founders, baseline } = record;
     let len = u16::try_from(founders.len()).expect("a cluster has few initial members");
     body.extend_from_slice(&id.0);
     body.extend_from_slice(&len.to_le_bytes());
     for (node, incarnation) in founders {
         body.extend_from_slice(&node.get().to_le_bytes());
         body.extend_from_slice(&incarnation.to_le_bytes());
+    }
+    put_baseline(body, baseline);
+}
+
+fn put_baseline(body: &mut Vec<u8>, baseline: &Baseline) {
+    if *baseline != Baseline::default() {
+        put_optional(body, TAG_BASELINE, &baseline.to_bytes());
     }
 }
 
@@ -566,7 +606,7 @@ pub(super) fn put_text(body: &mut Vec<u8>, text: &str) {
     body.extend_from_slice(&text.as_bytes()[..end]);
 }
 
-fn put_optional(body: &mut Vec<u8>, tag: u16, value: &[u8]) {
+pub(super) fn put_optional(body: &mut Vec<u8>, tag: u16, value: &[u8]) {
     body.extend_from_slice(&tag.to_le_bytes());
     body.extend_from_slice(
         &u16::try_from(value.len()).expect("optional fields are short").to_le_bytes(),
@@ -588,6 +628,8 @@ const CLASS_BULK: u8 = 1;
 const TAG_ROLLED_BACK: u16 = 2;
 /// The optional field with a bootstrap probe.
 const TAG_PROBE: u16 = 3;
+/// The optional field with a baseline other than the default.
+const TAG_BASELINE: u16 = 4;
 const MAGIC: &[u8; 8] = b"QUORPEER";
 const HEADER_BYTES: usize = 16;
 const MAX_BODY_BYTES: usize = 1024;

@@ -474,6 +474,7 @@ impl Worker {
             class: self.shared.class,
             rolled_back: (self.endpoint.is_rolled_back)(),
             probe,
+            baseline: self.endpoint.baseline(),
         };
         write_message(stream, &hello.encode()).await?;
         let response = read_response(stream, HandshakeResponse::decode).await?;
@@ -517,6 +518,7 @@ impl Worker {
             }));
         }
         let rejected = |(rejection, detail)| LinkError::RejectedLocally { rejection, detail };
+        self.endpoint.check_baseline(peer, &ack.baseline).map_err(rejected)?;
         check_peer(&self.endpoint, peer, ack.storage, Direction::Outbound)
             .await
             .map_err(rejected)?;

@@ -8,6 +8,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
+use quorate_raft::bootstrap::ClusterRecord;
 use quorate_raft::types::{ClusterId, NodeId};
 use quorate_tls::{Holder, PeerCertificate, Stream};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWriteExt};
@@ -598,8 +599,9 @@ impl ListenerState {
             return Ok(HandshakeResponse::Probed(bootstrap.with(|state| state.on_probe(probe))));
         }
         if identity.cluster == ClusterId::NIL {
-            bootstrap
-                .with(|state| state.on_inbound_connection(hello.from.node, hello.from.cluster));
+            let cluster = ClusterRecord::joined(hello.from.cluster);
+            let cluster = ClusterRecord { baseline: hello.baseline, ..cluster };
+            bootstrap.with(|state| state.on_inbound_connection(hello.from.node, cluster));
             let text = format!(
                 "{} has an empty data directory and belongs to no cluster yet",
                 identity.node
@@ -614,10 +616,13 @@ impl ListenerState {
             rolled_back: hello.rolled_back,
         };
         check_peer(&self.endpoint, hello.from.node, storage, Direction::Inbound).await?;
+        // This comes second, because the baseline can change for as long as the first check fails.
+        self.endpoint.check_baseline(hello.from.node, &hello.baseline)?;
         let start = (self.endpoint.start)();
         let rolled_back = (self.endpoint.is_rolled_back)();
         let storage = StorageIdentity { incarnation: identity.incarnation, start, rolled_back };
-        Ok(HandshakeResponse::Accepted(HandshakeAck { version, node: identity.node, storage }))
+        let ack = HandshakeAck { version, node: identity.node, storage, baseline: hello.baseline };
+        Ok(HandshakeResponse::Accepted(ack))
     }
 
     /// Registers a new handshake, and ends the oldest one if there are too many.

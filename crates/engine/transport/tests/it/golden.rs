@@ -30,6 +30,7 @@ fn the_encoding_matches_the_golden_file() {
     let to = NodeId::new(2);
     let class = ConnectionClass::Messages;
     let hello = Hello {
+        baseline: Default::default(),
         min_version: 1,
         max_version: 1,
         from,
@@ -40,6 +41,7 @@ fn the_encoding_matches_the_golden_file() {
         probe: None,
     };
     let ack = HandshakeAck {
+        baseline: Default::default(),
         version: 1,
         node: to,
         storage: StorageIdentity { incarnation: 0xFEDC, start, rolled_back: false },
@@ -66,7 +68,11 @@ fn the_encoding_matches_the_golden_file() {
     ]);
     for reply in [
         ProbeReply::Empty { incarnation: 7, init_requested: false },
-        ProbeReply::Member(ClusterRecord { id: cluster, founders: [(to, 8)].into() }),
+        ProbeReply::Member(ClusterRecord {
+            baseline: Default::default(),
+            id: cluster,
+            founders: [(to, 8)].into(),
+        }),
         ProbeReply::Busy,
         ProbeReply::Mismatch,
     ] {

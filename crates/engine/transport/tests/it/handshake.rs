@@ -1,9 +1,12 @@
 //! Tests the encoding and decoding of handshake messages, and which connecting nodes a handshake
 //! accepts or refuses.
 
+use quorate_raft::baseline::Baseline;
 use quorate_raft::bootstrap::{ClusterRecord, Probe, ProbeReply};
 use quorate_raft::level::Level;
+use quorate_raft::types::EntryId;
 use quorate_raft::types::{ClusterId, GroupId, NodeId, StartId};
+use quorate_raft::upgrade::{Consent, Report, Standing};
 use quorate_transport::{
     ConnectionClass, HandshakeAck, HandshakeError, HandshakeRejection, HandshakeResponse, Hello,
     Identity, Inquiry, InquiryReply, JoinRequest, MAX_WIRE_VERSION, Question, RejectionCode,
@@ -22,6 +25,7 @@ fn hello() -> Hello {
     let to = NodeId::new(2);
     let class = ConnectionClass::Messages;
     Hello {
+        baseline: Default::default(),
         min_version: 0,
         max_version: MAX_WIRE_VERSION + 2,
         from,
@@ -37,7 +41,12 @@ fn responses() -> [HandshakeResponse; 3] {
     let text = "n2 does not know n1".to_owned();
     let storage = StorageIdentity { incarnation: u128::MAX, start: START, rolled_back: false };
     [
-        HandshakeResponse::Accepted(HandshakeAck { version: 0, node: NodeId::new(2), storage }),
+        HandshakeResponse::Accepted(HandshakeAck {
+            baseline: Default::default(),
+            version: 0,
+            node: NodeId::new(2),
+            storage,
+        }),
         HandshakeResponse::Rejected(HandshakeRejection {
             code: RejectionCode::UnknownNode,
             text: text.clone(),
@@ -113,9 +122,19 @@ fn handshakes_round_trip_and_corruption_is_rejected() {
         let inquiry = Inquiry { token: 7, question };
         check(&inquiry, &inquiry.encode(), Inquiry::decode);
     }
-    let cluster = ClusterRecord::joined(hello().from.cluster);
-    let member = InquiryReply::Member { node: hello().to, cluster };
-    for reply in [member, InquiryReply::Refused("why".to_owned())] {
+    let (level, last) = (Level { engine: 1, machine: 2 }, EntryId::new(3, 9));
+    let baseline = Baseline { last, ..Baseline::new(level) };
+    let cluster = ClusterRecord { baseline, ..ClusterRecord::joined(hello().from.cluster) };
+    let member =
+        |standing| InquiryReply::Member { node: hello().to, cluster: cluster.clone(), standing };
+    let report =
+        Report { saved_command: EntryId::new(2, 4), last, is_voter: true, ..Report::default() };
+    let consent = Consent { without: [hello().to].into(), replay: true };
+    for reply in [
+        member(Standing::Running { baseline, last }),
+        member(Standing::Waiting { level, report: Some(report), consent }),
+        InquiryReply::Refused("why".to_owned()),
+    ] {
         check(&reply, &reply.encode(), InquiryReply::decode);
     }
     for response in responses() {
@@ -235,7 +254,11 @@ fn probes_replies_and_the_rollback_flag_round_trip() {
     let sent = Hello { rolled_back: true, probe, ..hello() };
     assert_eq!(Hello::decode(&sent.encode()), Ok(sent));
     let founders = (1..=31).map(|node| (NodeId::new(node), node << 40)).collect();
-    let member = ProbeReply::Member(ClusterRecord { id: sent.from.cluster, founders });
+    let member = ProbeReply::Member(ClusterRecord {
+        baseline: Default::default(),
+        id: sent.from.cluster,
+        founders,
+    });
     let replies = [
         ProbeReply::Empty { incarnation: 5, init_requested: false },
         ProbeReply::Empty { incarnation: 5, init_requested: true },
@@ -244,7 +267,12 @@ fn probes_replies_and_the_rollback_flag_round_trip() {
         ProbeReply::Mismatch,
     ];
     let storage = StorageIdentity { incarnation: 1, start: START, rolled_back: true };
-    let ack = HandshakeResponse::Accepted(HandshakeAck { version: 1, node: sent.to, storage });
+    let ack = HandshakeResponse::Accepted(HandshakeAck {
+        baseline: Default::default(),
+        version: 1,
+        node: sent.to,
+        storage,
+    });
     for response in replies.map(HandshakeResponse::Probed).into_iter().chain([ack]) {
         assert_eq!(HandshakeResponse::decode(&response.encode()), Ok(response));
     }

@@ -256,6 +256,7 @@ pub(crate) fn bytes_of(frames: &[Frame]) -> BytesMut {
 /// The handshake message with which `from` calls the node `to`.
 pub(crate) fn hello(from: Identity, to: u64) -> Hello {
     Hello {
+        baseline: Default::default(),
         min_version: MIN_WIRE_VERSION,
         max_version: MAX_WIRE_VERSION,
         from,
@@ -302,7 +303,12 @@ pub(crate) async fn response(listener: &TcpListener, who: Identity) -> TcpStream
     }
     let storage =
         StorageIdentity { incarnation: who.incarnation, start: START, rolled_back: false };
-    let ack = HandshakeAck { version: MAX_WIRE_VERSION, node: who.node, storage };
+    let ack = HandshakeAck {
+        baseline: Default::default(),
+        version: MAX_WIRE_VERSION,
+        node: who.node,
+        storage,
+    };
     stream.write_all(&HandshakeResponse::Accepted(ack).encode()).await.expect("the caller reads");
     stream
 }

@@ -72,7 +72,7 @@ impl SegmentHeader {
         let mut sector = [0; SECTOR];
         let mut out = &mut sector[..];
         out.put_slice(MAGIC);
-        out.put_u32_le(version::CURRENT);
+        out.put_u32_le(version::FIRST);
         out.put_u32_le(self.group.0);
         out.put_slice(&self.cluster.0);
         for number in [

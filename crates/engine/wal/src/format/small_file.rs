@@ -24,6 +24,15 @@ pub(crate) fn read<D: Disk>(
     name: &str,
     magic: [u8; 8],
 ) -> Result<Option<Vec<u8>>, LogError> {
+    Ok(read_versioned(disk, name, magic)?.map(|(_, body)| body))
+}
+
+/// Like [`read`], and also returns the format version of the file.
+pub(crate) fn read_versioned<D: Disk>(
+    disk: &D,
+    name: &str,
+    magic: [u8; 8],
+) -> Result<Option<(u32, Vec<u8>)>, LogError> {
     let failed = |error| LogError::io("cannot read", name, error);
     let file = match disk.open(name) {
         Ok(file) => file,
@@ -48,7 +57,7 @@ pub(crate) fn read<D: Disk>(
     // Check the version after the checksum, so that a damaged version number is reported as damage
     // and not as another format.
     version::check(name, found)?;
-    Ok(Some(fields.to_vec()))
+    Ok(Some((found, fields.to_vec())))
 }
 
 /// Replaces a small file durably.
@@ -61,6 +70,17 @@ pub(crate) fn replace<D: Disk>(
     magic: [u8; 8],
     body: &[u8],
 ) -> Result<(), LogError> {
+    replace_versioned(disk, name, magic, version::FIRST, body)
+}
+
+/// Like [`replace`], with the format version of `body`.
+pub(crate) fn replace_versioned<D: Disk>(
+    disk: &D,
+    name: &str,
+    magic: [u8; 8],
+    version: u32,
+    body: &[u8],
+) -> Result<(), LogError> {
     assert!(
         body.len() <= MAX_SMALL_FILE_BYTES - HEADER_LEN,
         "the file is within the limit for reading"
@@ -68,7 +88,7 @@ pub(crate) fn replace<D: Disk>(
     let failed = |error| LogError::io("cannot write", name, error);
     let mut bytes = Vec::with_capacity(HEADER_LEN + body.len());
     bytes.put_slice(&magic);
-    bytes.put_u32_le(version::CURRENT);
+    bytes.put_u32_le(version);
     bytes.put_u32_le(u32::try_from(body.len()).expect("the length was checked"));
     bytes.put_u32_le(checksum_of(&bytes, body));
     bytes.put_slice(body);

@@ -151,8 +151,7 @@ impl<D: Disk> Log<D> {
             "the term of a node is at least that of its last entry"
         );
         incoming::adopt(self.dir.disk(), meta)?;
-        let within = (self.index.base().index..=self.index.last().index).contains(&meta.last.index);
-        if within && self.index.term_at(meta.last.index) == meta.last.term {
+        if self.index.holds(meta.last) {
             self.index.compact(meta.last);
             assert!(self.base() == meta.last, "the log continues after the snapshot");
             return Ok(true);

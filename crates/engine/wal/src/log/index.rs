@@ -208,6 +208,11 @@ impl LogIndex {
         );
     }
 
+    /// Whether `id` is the base or an entry of the log.
+    pub(crate) fn holds(&self, id: EntryId) -> bool {
+        (self.base.index..=self.last.index).contains(&id.index) && self.term_at(id.index) == id.term
+    }
+
     /// The term of an entry between the base and the last entry.
     pub(crate) fn term_at(&self, index: Index) -> Term {
         let after = self.term_starts.partition_point(|start| start.index <= index);

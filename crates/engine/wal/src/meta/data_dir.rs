@@ -2,6 +2,7 @@
 
 use std::io;
 
+use crate::disk::overlay::Overlay;
 use crate::disk::{Disk, LockGuard};
 use crate::error::LogError;
 use crate::format::segment::SEGMENT_DIR;
@@ -40,14 +41,22 @@ impl<D: Disk> DataDir<D> {
         Ok(DataDir { disk, _lock: lock })
     }
 
+    /// A view of the directory that keeps all changes in memory. It relies on this value's lock.
+    pub fn overlay(&self) -> DataDir<Overlay<D>>
+    where
+        D: Clone,
+    {
+        DataDir { disk: Overlay::new(self.disk.clone()), _lock: Box::new(()) }
+    }
+
     /// The disk that holds the directory.
     pub fn disk(&self) -> &D {
         &self.disk
     }
 }
 
-/// Checks that a data directory is empty or has the format version of this binary. Takes no lock
-/// and changes nothing.
+/// Checks that a data directory is empty or has a format version that this binary reads. Takes no
+/// lock and changes nothing.
 ///
 /// # Errors
 /// [`LogError::OlderFormat`], [`LogError::NewerFormat`] or [`LogError::Io`]. Damage is not an error

@@ -11,6 +11,7 @@
 use std::collections::BTreeMap;
 
 use bytes::{Buf, BufMut};
+use quorate_raft::baseline::Baseline;
 use quorate_raft::bootstrap::ClusterRecord;
 use quorate_raft::entry::Membership;
 use quorate_raft::types::{ClusterId, MAX_NUMBER, NodeId, StartId};
@@ -18,7 +19,7 @@ use quorate_raft::types::{ClusterId, MAX_NUMBER, NodeId, StartId};
 use crate::disk::Disk;
 use crate::error::LogError;
 use crate::format::segment::SEGMENT_DIR;
-use crate::format::small_file;
+use crate::format::{small_file, version};
 use crate::meta::data_dir::DataDir;
 use crate::meta::diverged::DivergenceMark;
 use crate::meta::manifest::MANIFEST_FILE;
@@ -64,8 +65,16 @@ impl NodeRecord {
     /// # Errors
     /// If the file is damaged or cannot be read.
     pub fn read<D: Disk>(disk: &D) -> Result<Option<NodeRecord>, LogError> {
-        let Some(body) = small_file::read(disk, NODE_FILE, NODE_MAGIC)? else { return Ok(None) };
+        let Some((version, body)) = small_file::read_versioned(disk, NODE_FILE, NODE_MAGIC)? else {
+            return Ok(None);
+        };
         let mut body = body.as_slice();
+        let mut cluster = ClusterRecord::joined(ClusterId::NIL);
+        if version >= version::WITH_BASELINE {
+            let baseline = body.split_off(..Baseline::BYTES).and_then(Baseline::from_bytes);
+            cluster.baseline =
+                baseline.ok_or_else(|| LogError::corrupt(NODE_FILE, 0, "baseline is invalid"))?;
+        }
         if body.len() < OWNER_LEN + 16 || !(body.len() - OWNER_LEN).is_multiple_of(16) {
             return Err(LogError::corrupt(NODE_FILE, 0, "file has the wrong length"));
         }
@@ -73,7 +82,6 @@ impl NodeRecord {
             NodeId::checked(body.get_u64_le())
                 .ok_or_else(|| LogError::corrupt(NODE_FILE, 0, "node id is out of range"))
         };
-        let mut cluster = ClusterRecord::joined(ClusterId::NIL);
         body.copy_to_slice(&mut cluster.id.0);
         let node = take_node(&mut body)?;
         let incarnation = body.get_u128_le();
@@ -128,6 +136,23 @@ impl NodeRecord {
         write_identity(dir.disk(), self.node, cluster, self.incarnation)
     }
 
+    /// Durably moves this node to the `baseline` of an upgrade. That is the upgrade's first write,
+    /// after which the earlier release refuses the directory.
+    ///
+    /// # Errors
+    /// [`LogError::Full`], [`LogError::Io`].
+    ///
+    /// # Panics
+    /// If the node has no cluster.
+    pub fn upgrade<D: Disk>(
+        mut self,
+        dir: &DataDir<D>,
+        baseline: Baseline,
+    ) -> Result<(), LogError> {
+        self.cluster.as_mut().expect("only a member has data to upgrade").baseline = baseline;
+        self.write(dir.disk())
+    }
+
     fn write<D: Disk>(&self, disk: &D) -> Result<(), LogError> {
         let cluster = self.cluster.as_ref().map_or(ClusterId::NIL, |cluster| cluster.id);
         let mut body = encode_owner(Owner { cluster, node: self.node });
@@ -136,7 +161,15 @@ impl NodeRecord {
             body.put_u64_le(node.get());
             body.put_u64_le(*incarnation);
         }
-        small_file::replace(disk, NODE_FILE, NODE_MAGIC, &body)
+        let baseline = self.cluster.as_ref().map(|cluster| cluster.baseline);
+        match baseline.filter(|baseline| *baseline != Baseline::default()) {
+            None => small_file::replace(disk, NODE_FILE, NODE_MAGIC, &body),
+            Some(baseline) => {
+                let body = [baseline.to_bytes(), body].concat();
+                let version = version::WITH_BASELINE;
+                small_file::replace_versioned(disk, NODE_FILE, NODE_MAGIC, version, &body)
+            }
+        }
     }
 }
 
@@ -227,7 +260,11 @@ impl<D: Disk + Clone> Identity<D> {
         let is_founder = self.record.is_founder(self.expected.node, self.incarnation);
         let bootstrap =
             is_founder.then(|| Membership::from_voters(self.record.founders.keys().copied()));
-        LogOptions { rolled_back: !is_founder, ..LogOptions::new(self.record.id, bootstrap) }
+        LogOptions {
+            rolled_back: !is_founder,
+            baseline: self.record.baseline,
+            ..LogOptions::new(self.record.id, bootstrap)
+        }
     }
 
     /// Durably marks the directory's state as different from the quorum's.

@@ -4,6 +4,7 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 
+use quorate_raft::baseline::Baseline;
 use quorate_raft::entry::{Entry, HardState, Membership};
 use quorate_raft::level::Level;
 use quorate_raft::snapshot::SnapshotMeta;
@@ -58,6 +59,9 @@ pub struct LogOptions {
     pub max_level: Level,
     /// Decides which checkpoint the node can start from. Default: [`StateStorage::Unknown`].
     pub storage: StateStorage,
+    /// Hides the entries and the snapshots that would lead to another state than an upgrade has
+    /// chosen. The default hides nothing.
+    pub baseline: Baseline,
 }
 
 /// Where the state machine keeps its state (ADR 9).
@@ -85,6 +89,7 @@ impl LogOptions {
             allow_damage: false,
             max_level: Level::MAX,
             storage: StateStorage::Unknown,
+            baseline: Baseline::default(),
         }
     }
 }
@@ -149,9 +154,11 @@ pub(crate) fn open<D: Disk + Clone>(
         closed.check(&recovered.shutdown_record(recovery))?;
     }
     let snapshots = SnapshotOptions { cluster, group, chunk_bytes: 1, max_level };
-    let index = &recovered.replay.index;
-    let mut selection =
-        SnapshotSelection::find(disk, &snapshots, index, options.storage, allow_damage)?;
+    let index = &mut recovered.replay.index;
+    if index.holds(options.baseline.last_command) {
+        index.compact(options.baseline.last_command);
+    }
+    let mut selection = SnapshotSelection::find(disk, &snapshots, index, options)?;
     if closed.is_some() && selection.unfinished {
         let reason = "the log lacks the last entry of the newest snapshot, but the node was shut down cleanly";
         return Err(LogError::corrupt(SEGMENT_DIR, 0, reason));

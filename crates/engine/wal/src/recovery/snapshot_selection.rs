@@ -8,7 +8,7 @@ use crate::disk::Disk;
 use crate::error::{LogError, Warning};
 use crate::format::segment::SEGMENT_DIR;
 use crate::log::index::LogIndex;
-use crate::recovery::open::StateStorage;
+use crate::recovery::open::{LogOptions, StateStorage};
 use crate::snapshot;
 use crate::snapshot::file::{Origin, SNAPSHOT_DIR, SnapshotFile, SnapshotOptions, file_name};
 
@@ -30,13 +30,13 @@ pub(crate) struct SnapshotSelection {
 impl SnapshotSelection {
     /// Finds the newest intact snapshot that leaves no gap before the log. Changes nothing. With
     /// `allow_damage`, damaged snapshots are skipped, and it is not an error if no snapshot is
-    /// left. A checkpoint counts only if it matches `storage`.
+    /// left. A checkpoint counts only if it matches `storage`, and nothing counts that `baseline`
+    /// does not accept.
     pub(crate) fn find<D: Disk + Clone>(
         disk: &D,
         options: &SnapshotOptions,
         index: &LogIndex,
-        storage: StateStorage,
-        allow_damage: bool,
+        &LogOptions { storage, allow_damage, baseline, .. }: &LogOptions,
     ) -> Result<SnapshotSelection, LogError> {
         let mut selection = SnapshotSelection::default();
         let base = index.base();
@@ -68,7 +68,7 @@ impl SnapshotSelection {
                 Err(LogError::Corrupt { file, offset, reason }) if allow_damage => {
                     selection.warnings.push(Warning { file, offset, reason });
                     selection.unusable.push((last, origin));
-                    if holds(index, last) {
+                    if index.holds(last) {
                         covered = newer(covered, last);
                     }
                     continue;
@@ -78,6 +78,11 @@ impl SnapshotSelection {
             if origin == Origin::Checkpoint
                 && matches!(storage, StateStorage::OnDisk(id) if id != meta.checkpoint_id())
             {
+                continue;
+            }
+            if !baseline.accepts(&meta) {
+                // A checkpoint stays until a peer's snapshot has replaced its storage.
+                selection.unusable.extend((origin != Origin::Checkpoint).then_some((last, origin)));
                 continue;
             }
             if last.index < base.index {
@@ -94,7 +99,7 @@ impl SnapshotSelection {
                 selection.unusable.push((last, origin));
                 continue;
             }
-            selection.unfinished = !holds(index, last);
+            selection.unfinished = !index.holds(last);
             if selection.unfinished && (last.index == base.index || !selection.unusable.is_empty())
             {
                 let reason =
@@ -105,7 +110,9 @@ impl SnapshotSelection {
             return Ok(selection);
         }
         if base.index > Index(0) {
-            let what = if has_checkpoints {
+            let what = if base == baseline.last_command {
+                "an upgrade has chosen the state of another node"
+            } else if has_checkpoints {
                 "the state machine's storage is missing or damaged, or belongs to another log"
             } else {
                 "the snapshot of the earlier entries is missing or damaged"
@@ -163,7 +170,7 @@ fn verify<D: Disk + Clone>(
 /// snapshot, because `last` comes from the file name. See case D18 in
 /// `docs/internals/log-format.md`.
 fn check_taken(last: EntryId, index: &LogIndex) -> Result<(), LogError> {
-    if last.index < index.base().index || holds(index, last) {
+    if last.index < index.base().index || index.holds(last) {
         return Ok(());
     }
     let reason = format!(
@@ -171,11 +178,6 @@ fn check_taken(last: EntryId, index: &LogIndex) -> Result<(), LogError> {
         index.last()
     );
     Err(LogError::corrupt(SEGMENT_DIR, 0, reason))
-}
-
-fn holds(index: &LogIndex, id: EntryId) -> bool {
-    (index.base().index..=index.last().index).contains(&id.index)
-        && index.term_at(id.index) == id.term
 }
 
 fn newer(one: EntryId, other: EntryId) -> EntryId {

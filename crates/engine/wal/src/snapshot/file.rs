@@ -490,7 +490,7 @@ impl Header {
     pub(crate) fn encode(&self, options: &SnapshotOptions) -> Bytes {
         let mut out = BytesMut::with_capacity(self.header_len as usize);
         out.put_slice(MAGIC);
-        out.put_u32_le(version::CURRENT);
+        out.put_u32_le(version::FIRST);
         out.put_u32_le(options.group.0);
         out.put_slice(&options.cluster.0);
         out.put_u32_le(self.header_len);

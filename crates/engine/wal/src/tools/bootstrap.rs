@@ -273,7 +273,7 @@ impl<'a, T: Disk + Clone> NewLog<'a, T> {
         }
         self.log.sync()?;
         let founders = [(owner.node, bootstrap::fingerprint(*incarnation))].into();
-        let record = ClusterRecord { id: owner.cluster, founders };
+        let record = ClusterRecord { founders, ..ClusterRecord::joined(owner.cluster) };
         identity::write_identity(self.target, owner.node, &record, *incarnation)
     }
 }

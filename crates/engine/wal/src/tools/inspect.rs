@@ -15,7 +15,7 @@ use crate::format::segment::{Position, SEGMENT_DIR, SegmentHeader, segment_name,
 use crate::meta::closed::{CLOSED_FILE, ShutdownRecord};
 use crate::meta::identity::{self, NODE_FILE, Owner, PEERS_FILE};
 use crate::meta::manifest::{MANIFEST_FILE, Manifest};
-use crate::recovery::open::StateStorage;
+use crate::recovery::open::LogOptions;
 use crate::recovery::open::list_segments;
 use crate::recovery::replay::{RecoveryOptions, read_whole, replay_segments};
 use crate::recovery::scan::{Batch, BatchFault, BrokenBatch, Item, Scanned, SegmentBytes};
@@ -291,15 +291,9 @@ impl Inspection<'_> {
         }
         let index = &recovered.replay.index;
         let snapshots = SnapshotOptions { cluster, group, chunk_bytes: 1, max_level: Level::MAX };
-        let selection = self
-            .report_error(SnapshotSelection::find(
-                disk,
-                &snapshots,
-                index,
-                StateStorage::Unknown,
-                true,
-            ))?
-            .unwrap_or_default();
+        let options = LogOptions { allow_damage: true, ..LogOptions::new(cluster, None) };
+        let selection = SnapshotSelection::find(disk, &snapshots, index, &options);
+        let selection = self.report_error(selection)?.unwrap_or_default();
         for note in recovered.replay.warnings.iter().chain(&selection.warnings) {
             self.report(&note.file, note.offset, FindingState::Repairable, note.reason.clone());
         }

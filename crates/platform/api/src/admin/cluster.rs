@@ -92,6 +92,9 @@ pub struct ClusterStatus {
     /// The machines with incidents or with work that has waited long, sorted by name; absent if none.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub work_problems: Vec<WorkProblems>,
+    /// The versions in use that this release would refuse as new ones; absent if none.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub outdated_versions: Vec<OutdatedVersion>,
     /// The machines that are suspended, sorted by name; absent if none.
     /// `quorate.housekeeping` stands for the background work that belongs to no machine.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
@@ -144,6 +147,19 @@ impl ClusterStatus {
     }
 }
 
+/// A stored version of a machine that `quorate check` refuses. It keeps running.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[cfg_attr(any(doc, not(feature = "exhaustive")), non_exhaustive)]
+pub struct OutdatedVersion {
+    /// The name of the machine.
+    pub machine: String,
+    /// The number of the version.
+    pub version: u64,
+    /// Its first error, after the path of the key.
+    pub error: String,
+}
+
 /// The state of one member.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
@@ -184,6 +200,9 @@ pub struct Member {
     /// Whether the node has an empty data directory and belongs to no cluster yet. Absent if false.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub bootstrapping: bool,
+    /// Why the node accepts no writes, if it is quiesced for an upgrade or waits to begin one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub upgrade: Option<String>,
     /// The number of corrupt log entries that peers have not yet repaired; absent if none.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub damaged_entries: u64,
@@ -316,13 +335,47 @@ pub struct PauseStatus {
     pub paused: bool,
 }
 
-/// The response to resuming a restored cluster.
+/// The response to resuming a restored or quiesced cluster.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[cfg_attr(any(doc, not(feature = "exhaustive")), non_exhaustive)]
 pub struct ClusterResumed {
     /// False if the cluster was running already.
     pub was_paused: bool,
+}
+
+/// The response to `POST /v1/cluster/quiesce`.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[cfg_attr(any(doc, not(feature = "exhaustive")), non_exhaustive)]
+pub struct ClusterQuiesced {
+    /// The log index of the last command. The checkpoints cover it.
+    pub index: u64,
+    /// The members that do not respond. They fetch the state when they return.
+    pub missing: Vec<NodeId>,
+}
+
+/// The body of `POST /v1/cluster/upgrade`: what an upgrade may do that is not exact.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[serde(deny_unknown_fields)]
+pub struct BeginUpgrade {
+    /// The voters that are down, and need not be asked for their checkpoints.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub without: Vec<NodeId>,
+    /// Whether this release may apply the entries that no checkpoint covers. Their results can then
+    /// differ from those that the earlier release has acknowledged.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub replay: bool,
+}
+
+/// The response to `POST /v1/cluster/upgrade`.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[cfg_attr(any(doc, not(feature = "exhaustive")), non_exhaustive)]
+pub struct UpgradeBegun {
+    /// False if the node was upgraded already.
+    pub was_waiting: bool,
 }
 
 /// The body of `POST /v1/cluster/transfer`. The body is optional.

@@ -6,6 +6,7 @@ mod console;
 mod demo;
 mod process;
 mod test_clock;
+mod upgrade;
 mod watch;
 
 use std::fmt::Write as _;
@@ -18,7 +19,7 @@ use std::time::{Duration, Instant};
 use quorate::internal::NodeIdentity;
 use quorate_api::problem::ProblemCode;
 use quorate_api::status_codes::Exit;
-use quorate_client::{ClientConfig, ClientTls, Endpoint};
+use quorate_client::{Client, ClientConfig, ClientTls, Endpoint};
 use quorate_server::{CONSOLE_DIR_VARIABLE, ServerConfig};
 use quorate_tls::Holder;
 use quorate_tls::issue::CertificateAuthority;
@@ -164,6 +165,7 @@ async fn serve(
 ) -> Result<(), CliError> {
     let ready = async {
         initialize_once(args, cluster).await?;
+        upgrade::begin(args, cluster).await?;
         let leader = first_leader(cluster).await?;
         if args.test_clock.is_some() {
             test_clock::started(cluster).await?;
@@ -199,7 +201,7 @@ async fn serve_console(cluster: &mut Cluster) -> Result<(), CliError> {
 }
 
 /// Checks that `quorate dev` can use the data directory. Fails if it belongs to a `quorate server`,
-/// or to a `dev` cluster of another format version or size.
+/// or to a `dev` cluster of an unknown format version or another size.
 fn check_data(args: &DevArgs) -> Result<(), CliError> {
     let dir = &args.data_dir;
     if dir.join("NODE").exists() {
@@ -455,12 +457,7 @@ async fn initialize_once(args: &DevArgs, cluster: &Cluster) -> Result<(), CliErr
         }
         return Ok(());
     }
-    let mut config = cluster.client.clone();
-    if args.tls {
-        // A node without a cluster does not know the roles of client certificates.
-        config.tls = Some(ClientTls::open(&args.data_dir.join("certs/node-1"))?);
-    }
-    let client = node_client(&config, config.endpoints[0].clone(), REQUEST_TIMEOUT)?;
+    let client = operator_client(args, cluster)?;
     loop {
         match client.init_cluster().await {
             Ok(_) => break,
@@ -475,6 +472,15 @@ async fn initialize_once(args: &DevArgs, cluster: &Cluster) -> Result<(), CliErr
     let path = args.data_dir.join(INITIALIZED_FILE);
     std::fs::write(&path, format!("{}\n", args.nodes))
         .map_err(|error| CliError::file(&path, "write", &error))
+}
+
+/// A client of node 1 that works while the node does not know the roles of client certificates.
+fn operator_client(args: &DevArgs, cluster: &Cluster) -> Result<Client, CliError> {
+    let mut config = cluster.client.clone();
+    if args.tls {
+        config.tls = Some(ClientTls::open(&args.data_dir.join("certs/node-1"))?);
+    }
+    Ok(node_client(&config, config.endpoints[0].clone(), REQUEST_TIMEOUT)?)
 }
 
 fn check_running(node: &DevNode) -> Result<(), CliError> {

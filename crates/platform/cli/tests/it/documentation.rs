@@ -15,14 +15,20 @@ pub(crate) struct Example {
     expected: String,
 }
 
+/// The source tree whose documentation is tested. `QUORATE_DOCUMENTED` names that of an earlier release.
+pub(crate) fn repository() -> PathBuf {
+    let own = || Path::new(env!("CARGO_MANIFEST_DIR")).join("../../..");
+    std::env::var_os("QUORATE_DOCUMENTED").map_or_else(own, PathBuf::from)
+}
+
 pub(crate) fn page(name: &str) -> String {
-    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../../docs").join(name);
+    let path = repository().join("docs").join(name);
     std::fs::read_to_string(path).expect("the page is part of the project")
 }
 
 /// The names of all pages, such as `guides/queues.md`, without the decision records.
 pub(crate) fn pages() -> Vec<String> {
-    let docs = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../../docs");
+    let docs = repository().join("docs");
     let mut names = vec!["../README.md".to_owned()];
     for kind in ["tutorials", "guides", "reference", "explanation", "library", "internals"] {
         for entry in std::fs::read_dir(docs.join(kind)).expect("the directory exists") {

@@ -1,17 +1,13 @@
 //! Follows the README and the tutorials, and checks the scripts and settings in the other guides.
 
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::process::Command;
 
 use quorate_e2e::process::Daemon;
 
-use crate::documentation::{examples, page, pages, run, shell};
+use crate::documentation::{examples, page, pages, repository, run, shell};
 use crate::support::dev::Dev;
 use crate::support::run::{eventually, quorate, write};
-
-fn repository() -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).join("../../..")
-}
 
 /// The language and the content of each code block.
 fn blocks(text: &str) -> impl Iterator<Item = (&str, &str)> {

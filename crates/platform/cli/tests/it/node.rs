@@ -368,7 +368,7 @@ fn a_server_joins_a_running_cluster_by_the_address_of_any_member() {
     let server = Server::spawn(&mut binary(&arguments));
     server.run(&["propose", "lifecycle/a", "start"]).check(0, &["out:Running"]);
     let status = dev.run(&["cluster", "status"]);
-    status.check(0, &["out:n4", "out:localhost:"]);
+    status.check(0, &["out:n4", "out:localhost:", "out:SNAPSHOT", "out:none"]);
     assert!(!status.stdout.contains("n5"), "{status:#?}");
     assert!(server.daemon.stop("TERM").unwrap().success());
     dev.run(&["cluster", "remove", "4"]).check(0, &["out:n4 was removed"]);
@@ -382,8 +382,7 @@ fn a_server_joins_a_running_cluster_by_the_address_of_any_member() {
     {
         dev.run(&["cluster", "add", "127.0.0.1:9", "--id", id]).check(exit, &["err:id"]);
     }
-    let words =
-        ["out:n5", "err:must support feature level 1", "err:--id 5 --listen-peer 127.0.0.1:9"];
+    let words = ["out:n5", "err:must have feature level 2", "err:--id 5 --listen-peer 127.0.0.1:9"];
     dev.run(&["cluster", "add", "127.0.0.1:9", "--learner"]).check(0, &words);
     dev.run(&["cluster", "demote", "5"]).check(0, &["out:n5 was demoted"]);
 }

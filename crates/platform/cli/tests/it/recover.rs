@@ -93,8 +93,6 @@ fn a_survivor_becomes_a_new_cluster_that_refuses_old_nodes() {
         server.run(&["history", &format!("lifecycle/{id}")]).check(0, &["out:3  "]);
     }
     first.run(&["cluster", "status"]).check(0, &["out:n1", "out:n4", "out:n5"]);
-
-    first.run(&["cluster", "status"]).check(0, &["out:SNAPSHOT", "out:none"]);
     returns_and_is_refused(dir.path(), &n3, &first);
     first.run(&["create", "lifecycle/d"]).check(0, &["out:Init"]);
 }

@@ -28,6 +28,22 @@ impl Client {
         self.call_admin(&operation).await
     }
 
+    /// Lets an upgrade begin that is not exact.
+    ///
+    /// Send it to any node that waits for one. With TLS, it needs the certificate of a node, or one
+    /// that `access.operators` lists.
+    ///
+    /// It needs the role `operator`.
+    ///
+    /// # Errors
+    ///
+    /// Fails with `refused` if the nodes wait for more than the request allows. See also the
+    /// [common errors](Client#errors).
+    pub async fn begin_upgrade(&self, request: &BeginUpgrade) -> Result<UpgradeBegun, ClientError> {
+        let operation = Operation::post(&["v1", "cluster", "upgrade"]).json(request)?.idempotent();
+        self.call_admin(&operation).await
+    }
+
     /// Starts removing deleted and purged data from the files of all nodes.
     ///
     /// In `GET /v1/cluster`, `storage.compacting` is true at first. After that, a node is done when
@@ -172,6 +188,21 @@ impl Client {
         self.call_admin(&operation).await
     }
 
+    /// Brings all nodes to one checkpoint before an upgrade.
+    ///
+    /// Writes and timers then wait until the nodes are restarted, or the cluster is resumed. Reads
+    /// continue.
+    ///
+    /// It needs the role `operator`.
+    ///
+    /// # Errors
+    ///
+    /// The [common errors](Client#errors).
+    pub async fn quiesce_cluster(&self) -> Result<ClusterQuiesced, ClientError> {
+        let operation = Operation::post(&["v1", "cluster", "quiesce"]).idempotent();
+        self.call_admin(&operation).await
+    }
+
     /// Removes a node permanently.
     ///
     /// It needs the role `operator`, and is not retried after an unknown outcome.
@@ -185,7 +216,7 @@ impl Client {
         self.call_admin(&operation).await
     }
 
-    /// Resumes a cluster that is paused after a restore.
+    /// Resumes a cluster that is paused after a restore, or quiesced.
     ///
     /// Overdue timers then fire, and tasks start, even those that the old cluster has run since the
     /// backup. Queues that an operator has paused stay paused.

@@ -11,8 +11,8 @@
 //! | [`build`], [`lint`] | from a draft to a definition; likely mistakes in that definition |
 //! | [`parse`] | the entry points, which run these steps |
 //!
-//! Every node repeats these checks when it applies a definition. A stricter rule therefore changes
-//! what `apply` does (`docs/reference/compatibility.md`), unless the rule is only a warning.
+//! A node runs [`read`] and [`build`] whenever it loads a stored definition, so they must accept all
+//! that a release has ever stored. A new refusal belongs in [`lint`], which judges only new content.
 
 mod build;
 mod draft;

@@ -21,6 +21,9 @@ pub const MAX_SOURCE_BYTES: usize = 1024 * 1024;
 pub struct Checked {
     /// The definition, or `None` if and only if `errors` is not empty.
     pub definition: Option<Arc<Definition>>,
+    /// The definition if a node could run it, even if it has errors. Use it only for content that a
+    /// cluster already stores, which is never judged again.
+    pub runnable: Option<Arc<Definition>>,
     /// The errors in source order: at most 100, plus one that counts the rest.
     pub errors: Vec<Diagnostic>,
     /// The warnings in source order, limited like `errors`.
@@ -61,15 +64,15 @@ pub fn parse(text: &str, format: Format) -> Checked {
     }
     let root = read(text, format, &mut report);
     let draft = root.as_ref().and_then(|root| document::draft(root, &mut report));
-    let definition = match (draft, root) {
+    let runnable = match (draft, root) {
         (Some(draft), Some(root)) if !report.has_faults() => {
             let definition = build(&draft);
             lint(&definition, &draft, &root, &mut report);
-            (!report.has_faults()).then(|| Arc::new(definition))
+            Some(Arc::new(definition))
         }
         _ => None,
     };
-    finish(definition, report, text)
+    finish(runnable, report, text)
 }
 
 /// Like [`parse`], but reports invalid UTF-8 as an error.
@@ -88,9 +91,10 @@ pub fn parse_bytes(bytes: &[u8], format: Format) -> Checked {
     }
 }
 
-fn finish(definition: Option<Arc<Definition>>, report: Report, source: &str) -> Checked {
+fn finish(runnable: Option<Arc<Definition>>, report: Report, source: &str) -> Checked {
     let (errors, warnings) = report.finish(source);
-    Checked { definition, errors, warnings }
+    let definition = runnable.clone().filter(|_| errors.is_empty());
+    Checked { definition, runnable, errors, warnings }
 }
 
 /// The text is not a definition in canonical form.

@@ -30,7 +30,7 @@ pub use self::check::FindingSeverity;
 pub(crate) use self::check::incompatible_messages;
 pub use self::command::{CanonicalDefinition, DefineCommand, Defined};
 pub(crate) use self::plan::plan_deployment;
-pub(crate) use self::usage::{check_unneeded, dependents};
+pub(crate) use self::usage::{check_unneeded, dependents, versions_in_use};
 use crate::catalog::{Catalog, DefineOutcome, verify_and_parse};
 use crate::instance::Database;
 

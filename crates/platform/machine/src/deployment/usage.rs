@@ -95,6 +95,14 @@ impl<'a> Usage<'a> {
     }
 }
 
+/// Returns the versions in use of all machines.
+pub(crate) fn versions_in_use(db: &Database) -> Vec<Arc<Definition>> {
+    let meter = Meter::new(usize::MAX);
+    let usage = Usage::new(db, &meter);
+    let all = db.catalog.machines().flat_map(|machine| usage.versions(machine, |_| true));
+    all.map(|it| Arc::clone(it.definition)).collect()
+}
+
 /// Returns the versions that a deployment of `definitions` retires, by machine.
 pub(super) fn retirable(
     db: &Database,

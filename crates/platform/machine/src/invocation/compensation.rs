@@ -6,13 +6,15 @@
 
 use std::sync::Arc;
 
-use quorate_definition::invocation::Compensate;
+use quorate_definition::invocation::{Compensate, OutcomeKind};
 use quorate_definition::meter::JSON_BYTES_PER_UNIT;
 use quorate_definition::{Definition, StateId};
 use serde_json::Value;
 
 use super::decide::Decided;
-use super::record::{Item, LogLink, Run, RunWork, declaration_of, known_item, known_run, save_run};
+use super::record::{
+    Item, LogLink, Run, RunWork, Target, declaration_of, known_item, known_run, save_run,
+};
 use super::start::{admit_item, create_task};
 use crate::chart::{Cause, StateChange};
 use crate::error::Reason;
@@ -112,7 +114,11 @@ fn undo_input(original: &Item, outcome: &Outcome) -> String {
     let id = Value::from(original.target.id().unwrap_or_default());
     // Default to `{}`: an item has no input if evaluating it failed and an operator resolved that.
     let input = original.input.as_deref().unwrap_or("{}");
-    let common = format!(r#""id":{id},"input":{input},"outcome":"{}""#, outcome.kind.as_str());
+    // The undo handler trusts `failed` to mean that no request can still land.
+    let is_unproven =
+        outcome.kind == OutcomeKind::Failed && matches!(original.target, Target::Task { .. });
+    let told = if is_unproven { OutcomeKind::Unknown } else { outcome.kind };
+    let common = format!(r#""id":{id},"input":{input},"outcome":"{}""#, told.as_str());
     match &outcome.result {
         Ok(output) => format!(r#"{{{common},"output":{output}}}"#),
         Err(failure) => {

@@ -161,7 +161,7 @@ fn has_begun_work(apply: &Apply<'_>, run: &Run) -> bool {
     let may_be_done = |kind| match kind {
         OutcomeKind::NotStarted => false,
         // A failed item counts only if the step has `undo`, which implies effects even on failure.
-        OutcomeKind::Failed => run.logged.is_some(),
+        OutcomeKind::Failed | OutcomeKind::Refused => run.logged.is_some(),
         OutcomeKind::Unknown | OutcomeKind::Completed | OutcomeKind::Cancelled => true,
     };
     let meter = &Meter::new(MACROSTEP_BUDGET);

@@ -62,7 +62,7 @@ impl Run {
             ItemStatus::Ended(outcome) => {
                 let status = match outcome.kind {
                     OutcomeKind::NotStarted => api::ItemStatus::NotStarted,
-                    OutcomeKind::Failed => api::ItemStatus::Failed,
+                    OutcomeKind::Failed | OutcomeKind::Refused => api::ItemStatus::Failed,
                     OutcomeKind::Unknown => api::ItemStatus::Unknown,
                     OutcomeKind::Completed => api::ItemStatus::Completed,
                     OutcomeKind::Cancelled => api::ItemStatus::Cancelled,

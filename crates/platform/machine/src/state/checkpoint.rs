@@ -10,7 +10,7 @@
 
 use std::io;
 
-use quorate_raft::types::FORMAT_VERSION;
+use quorate_raft::types::{FORMAT_VERSION, is_readable};
 use quorate_replica::state_machine::Snapshot;
 use quorate_store::{Slice, Table};
 
@@ -89,7 +89,7 @@ pub fn snapshot_totals(last_bytes: &[u8]) -> Option<(u64, u64)> {
 }
 
 fn check_format(format: u8) -> io::Result<()> {
-    if format == FORMAT_VERSION {
+    if is_readable(format) {
         return Ok(());
     }
     let advice = if format > FORMAT_VERSION { "a newer" } else { "an older" };

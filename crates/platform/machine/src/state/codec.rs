@@ -2,7 +2,7 @@
 //!
 //! Commands are decoded strictly, unlike stored records: a node that skipped bytes, or padded
 //! missing ones, would apply a different command from its peers. A new release must therefore add
-//! an enum variant at the end, rather than a field (`docs/reference/compatibility.md`).
+//! an enum variant at the end, rather than a field (`docs/internals/changing-formats.md`).
 //!
 //! Nodes compare hashes of replies, so the encoding must be deterministic. Tests pin the bytes.
 

@@ -31,11 +31,11 @@ use crate::topic::Topic;
 use crate::transition::compensate_newly_due;
 use crate::upgrade::{MIGRATIONS, StoreMigration, Upgrade};
 
-/// The highest feature level that this release of the registry supports.
+/// The only feature level that this release of the registry implements.
 ///
-/// The first release will have level 1. A later release that adds a command or changes a command's
-/// effect must raise the level, and keep the old behavior while the cluster's level is lower.
-pub const MAX_FEATURE_LEVEL: u16 = 1;
+/// A release that adds a command, or changes an effect or a reply, raises it once. It keeps the
+/// decoders for earlier data, but not the earlier behavior (ADR 12).
+pub const MAX_FEATURE_LEVEL: u16 = 2;
 
 /// The replicated state: all machines and their instances, the change feed and principals.
 ///
@@ -329,6 +329,10 @@ impl StateMachine for Registry {
 
     fn max_feature_level(&self) -> u16 {
         MAX_FEATURE_LEVEL
+    }
+
+    fn has_one_level(&self) -> bool {
+        true
     }
 
     fn digest(&self) -> Option<state_machine::Digest> {

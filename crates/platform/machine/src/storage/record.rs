@@ -4,6 +4,9 @@
 //! A record can still gain fields at its end. Bytes that an older record lacks are read as zeros,
 //! which postcard decodes as 0, `false`, `None`, an empty text or list, or the first variant of an
 //! enum. Choose the type of a new field so that this is the right value for old records.
+//!
+//! That holds only for the outermost struct. A type that is nested in a record can gain nothing but
+//! enum variants, at the end.
 
 use std::sync::Arc;
 

@@ -53,7 +53,18 @@ fn with_jitter(delay_ms: u64, task: &Task) -> u64 {
 impl Task {
     /// Returns a copy of the task, with the known side effects of `ending` merged into `effect`.
     pub(crate) fn after(&self, ending: Ending<'_>) -> Task {
-        Task { effect: self.effect.max(ending.effect()), ..self.clone() }
+        let is_refused = self.effect == OutcomeKind::Refused;
+        let earlier = if is_refused { OutcomeKind::Failed } else { self.effect };
+        Task { effect: earlier.max(ending.effect()), ..self.clone() }
+    }
+
+    /// Whether `ending`, reported in time, proves that the task has had no effect. A handler that was
+    /// interrupted cannot know what became of its request, and neither can that of a later attempt.
+    pub(crate) fn is_refused_by(&self, ending: Ending<'_>) -> bool {
+        matches!(ending, Ending::Failed { failure: Failure::Handler(_), permanent: true, .. })
+            && ending.effect() == OutcomeKind::Failed
+            && self.starts == 1
+            && !self.is_cancelling()
     }
 }
 

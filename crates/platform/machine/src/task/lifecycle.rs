@@ -61,6 +61,9 @@ impl Task {
     /// Returns the outcome that the task would have if it ended now. If workers have only released
     /// the task, the outcome is unknown, because a handler may have begun the work.
     pub(crate) fn outcome(&self) -> OutcomeKind {
+        if self.effect == OutcomeKind::Refused && self.starts > 1 {
+            return OutcomeKind::Failed;
+        }
         let was_released = self.effect == OutcomeKind::NotStarted && self.starts > 0;
         if was_released { OutcomeKind::Unknown } else { self.effect }
     }

@@ -2,6 +2,7 @@
 
 use quorate_api::stream::AttemptEnd;
 use quorate_api::task::{Lease, ReportStatus, error_code};
+use quorate_definition::invocation::OutcomeKind;
 
 use super::current_task;
 use crate::error::{Applied, Failure, Reason, Rejected};
@@ -55,7 +56,11 @@ pub(super) fn end_attempt(
     task: &CaughtUp<Task>,
     ending: Ending<'_>,
 ) -> ReportResult {
+    let is_refused = task.is_refused_by(ending) && !apply.db.tasks.has_timed_out(task);
     let mut task = task.after(ending);
+    if is_refused {
+        task.effect = OutcomeKind::Refused;
+    }
     let attempts = apply.tasks_mut().close_attempt(&task, ending);
     if let Some(end) = ending.without_success() {
         task = write_attempt_end(apply, &task, end);

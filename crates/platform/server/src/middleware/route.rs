@@ -23,6 +23,8 @@ pub(super) struct Route {
     pub(super) is_probe: bool,
     /// Has no side effects.
     pub(super) is_read: bool,
+    /// Is served even while the node waits for an upgrade.
+    pub(super) needs_no_state: bool,
 }
 
 #[derive(Debug)]
@@ -66,6 +68,10 @@ static ROUTES: LazyLock<matchit::Router<PathRoutes>> = LazyLock::new(|| {
     router
 });
 
+/// The paths through which an operator diagnoses and begins an upgrade.
+const WITHOUT_STATE: [&str; 4] =
+    ["/metrics", "/v1/cluster", "/v1/cluster/findings", "/v1/cluster/upgrade"];
+
 static UNMATCHED: Route = Route::unmatched("unmatched");
 
 impl Route {
@@ -93,10 +99,18 @@ impl Route {
             is_public: operation.is_public(),
             is_probe: operation.has_tag("probes"),
             is_read: operation.is_read(),
+            needs_no_state: operation.is_public() || WITHOUT_STATE.contains(&operation.path),
         }
     }
 
     const fn unmatched(path: &'static str) -> Route {
-        Route { path, kind: RouteKind::Unmatched, is_public: false, is_probe: false, is_read: true }
+        Route {
+            path,
+            kind: RouteKind::Unmatched,
+            is_public: false,
+            is_probe: false,
+            is_read: true,
+            needs_no_state: true,
+        }
     }
 }

@@ -30,6 +30,7 @@ use quorate_machine::{Principals, Registry};
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
+pub(crate) use self::admin::upgrade::not_upgraded;
 use self::admin::{metadata, monitoring, test_clock, watermark};
 pub(crate) use self::feed::WatchItem;
 pub(crate) use self::instances::batch::BatchLine;
@@ -81,6 +82,7 @@ pub(crate) struct ServiceState {
     /// The state of the continuous backup, as far as this node knows. `None` without a `backup.url`.
     pub(crate) backup: watch::Sender<Option<BackupStatus>>,
     samples: monitoring::Samples,
+    verdicts: admin::upgrade::Verdicts,
     members: Vec<MemberSettings>,
     /// All settings, with secrets masked.
     settings: Vec<SettingValue>,
@@ -147,6 +149,7 @@ impl Service {
             tasks: tasks::Tasks::new(tasks),
             backup: watch::Sender::new(config.backup.url.as_ref().map(|_| BackupStatus::default())),
             samples: monitoring::Samples::default(),
+            verdicts: Arc::default(),
             members: config.cluster.members.clone(),
             settings: config.dump().into_iter().map(SettingValue::from).collect(),
         }));

@@ -17,3 +17,4 @@ mod storage;
 mod streams;
 pub(crate) mod support;
 mod tasks;
+mod upgrades;

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use quorate_e2e::{Cluster, TIMEOUT};
 use quorate_raft::types::NodeId;
 
-use crate::attacker::{Attacker, Entropy, steal_identity};
+use crate::attacker::{Attacker, Entropy};
 use crate::workload::load::Load;
 
 /// The sum of the peak resident memory of the first two nodes.
@@ -26,7 +26,7 @@ async fn a_hostile_member_cannot_exhaust_the_memory_of_the_others() {
     let mut cluster = Cluster::start(3).unwrap();
     let load = Load::start(&cluster).await;
     cluster.stop(2).unwrap();
-    let mut attacker = Attacker::new(&cluster.peers(), steal_identity(&cluster.data_dir(2)));
+    let mut attacker = Attacker::impersonate(&cluster.peers(), &cluster.data_dir(2));
     let look = |id: NodeId| {
         let node = usize::try_from(id.get() - 1).unwrap();
         let metric = |name| cluster.metric(node, name).unwrap();

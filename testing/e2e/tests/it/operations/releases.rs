@@ -16,11 +16,11 @@
 use std::collections::BTreeSet;
 use std::fs;
 use std::path::{Path, PathBuf};
-use std::process::Command;
+use std::process::{Command, Output};
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use quorate_e2e::{Cluster, ClusterOptions, data, process_host, quorate, wait_until};
-use quorate_machine::{Limits, Registry};
+use quorate_machine::{Limits, MAX_FEATURE_LEVEL, Registry};
 use quorate_replica::state_machine::OnDisk;
 use quorate_store::LsmStore;
 use serde_json::Value;
@@ -124,17 +124,40 @@ impl Corpus {
         stdout(bash.env("QUORATE_ENDPOINTS", format!("https://{}", cluster.api(node))))
     }
 
-    /// Starts `size` nodes on the directories `n1` and so on below `parent`.
-    fn start(&self, parent: &str, size: usize, env: &[(&str, &str)]) -> Cluster {
+    /// Describes `size` nodes on the directories `n1` and so on below `parent`.
+    fn options(&self, parent: &str, size: usize, env: &[(&str, &str)]) -> ClusterOptions {
         let data_dir = |node| (node, self.path(&format!("{parent}/n{}", node + 1)));
-        Cluster::start_with(ClusterOptions {
+        ClusterOptions {
             size,
             data_dirs: (0..size).map(data_dir).collect(),
             certs: Some(self.path("certs")),
             env: env.iter().map(|(name, value)| (name.to_string(), value.to_string())).collect(),
             ..ClusterOptions::default()
-        })
-        .unwrap()
+        }
+    }
+
+    fn start(&self, parent: &str, size: usize, env: &[(&str, &str)]) -> Cluster {
+        Cluster::start_with(self.options(parent, size, env)).unwrap()
+    }
+
+    /// Starts only the first `running` of three nodes, and waits until they log `reason`.
+    fn start_waiting(&self, parent: &str, running: usize, reason: &str) -> Cluster {
+        let mut cluster = Cluster::prepare(self.options(parent, 3, &[])).unwrap();
+        (0..running).for_each(|node| cluster.start_node(node).unwrap());
+        (0..running).for_each(|node| cluster.wait_log(node, reason).unwrap());
+        cluster
+    }
+
+    /// Runs `cluster upgrade` with the certificate of a node, because roles are not known yet.
+    fn allow(&self, cluster: &Cluster, flags: &str) -> Output {
+        let mut command =
+            self.cli(&format!("cluster upgrade {flags} --endpoint {}", cluster.api(0)));
+        command.env("QUORATE_CERTS", self.path("certs/node-1")).output().unwrap()
+    }
+
+    fn checksums(&self, parent: &str) -> BTreeSet<String> {
+        let find = [parent, "-type", "f", "-exec", "cksum", "{}", "+"];
+        stdout(self.command("find").args(find)).lines().map(str::to_owned).collect()
     }
 
     fn restore(&self, backup: &str) -> Cluster {
@@ -245,17 +268,46 @@ fn each_release_has_its_files() {
 }
 
 #[test]
-fn a_stopped_cluster_continues() {
+fn a_stopped_cluster_continues_and_takes_a_new_base() {
     for corpus in RELEASES.map(Corpus::unpack) {
         audit(&corpus.path("stopped/n1"));
-        corpus.assert_continues(corpus.start("stopped", 3, &[]));
+        let archive = corpus.path("continuous").display().to_string();
+        let cluster = corpus.start("stopped", 3, &[("QUORATE_BACKUP__URL", &archive)]);
+        wait_until("the newest base has this level", || {
+            let output = corpus.cli("backup verify continuous --output=json").output().unwrap();
+            let summary: Value = serde_json::from_slice(&output.stdout).unwrap_or_default();
+            summary["newest_base"]["feature_level"] == MAX_FEATURE_LEVEL
+        })
+        .unwrap();
+        corpus.assert_continues(cluster);
     }
 }
 
 #[test]
-fn a_killed_cluster_continues() {
+fn a_killed_cluster_changes_nothing_until_an_operator_accepts_the_replay() {
     for corpus in RELEASES.map(Corpus::unpack) {
-        corpus.assert_continues(corpus.start("killed", 3, &[]));
+        let before = corpus.checksums("killed");
+        let mut cluster = corpus.start_waiting("killed", 3, "no checkpoint covers the entries");
+        let doctor = corpus.cli("doctor --endpoint").arg(cluster.api(1)).output().unwrap();
+        assert!(String::from_utf8_lossy(&doctor.stdout).contains("--replay"), "{doctor:?}");
+        assert_eq!(corpus.allow(&cluster, "--without 3").status.code(), Some(3));
+        cluster.stop(2).unwrap();
+        assert_eq!(corpus.checksums("killed"), before);
+
+        cluster.start_node(2).unwrap();
+        wait_until("it has begun", || corpus.allow(&cluster, "--replay").status.success()).unwrap();
+        corpus.assert_continues(cluster);
+    }
+}
+
+#[test]
+fn a_node_that_has_missed_the_upgrade_follows_later() {
+    for corpus in RELEASES.map(Corpus::unpack) {
+        let mut cluster = corpus.start_waiting("stopped", 2, "no answer from node 3");
+        assert!(corpus.allow(&cluster, "--without 3").status.success());
+        corpus.call(&cluster, "cluster resume");
+        cluster.start_node(2).unwrap();
+        corpus.assert_continues(cluster);
     }
 }
 

@@ -1,8 +1,10 @@
-//! A rolling restart, which may also replace the binary, keeps the pending work and fails no request.
+//! Restarts and upgrades keep the pending work, and a rolling one fails no request.
 
 use std::path::Path;
+use std::process::Command;
 
-use quorate_e2e::{Cluster, ClusterOptions, cli, data, wait_until};
+use quorate_e2e::dev::Dev;
+use quorate_e2e::{Cluster, ClusterOptions, cli, data, http, quorate, wait_until};
 use serde_json::Value;
 
 use super::releases::differences;
@@ -74,30 +76,89 @@ fn responses(cluster: &Cluster) -> Value {
     QUERIES.iter().map(|query| (*query, run(cluster, query))).collect()
 }
 
-/// This is an upgrade only if `E2E_PREVIOUS_QUORATE` names another binary to start with, as it does
-/// in the GitHub workflow.
-#[tokio::test(flavor = "multi_thread")]
-async fn a_rolling_restart_fails_no_request_and_keeps_pending_work() {
-    let binary = std::env::var_os("E2E_PREVIOUS_QUORATE").map(Into::into);
-    let mut cluster =
-        Cluster::start_with(ClusterOptions { binary, ..ClusterOptions::default() }).unwrap();
-    let dir = tempfile::tempdir().unwrap();
-    start_work(&cluster, dir.path());
-    let before = responses(&cluster);
-    let load = Load::start(&cluster).await;
-    for node in 0..cluster.size() {
+/// Restarts one node after the other under load, and calls `after` once each has started.
+async fn roll(cluster: &mut Cluster, nodes: usize, after: impl Fn(&mut Cluster, usize)) {
+    let load = Load::start(cluster).await;
+    for node in 0..nodes {
+        cluster.stop(node).unwrap();
         cluster.upgrade(node).unwrap();
-        // The new binary leads, and the old ones must apply what it writes.
-        run(&cluster, &format!("cluster transfer {}", node + 1));
-        run(&cluster, &format!("create lifecycle/{node}"));
-        for reader in 0..cluster.size() {
-            let output = cli(&cluster.endpoint(reader), &["get", &format!("lifecycle/{node}")]);
-            assert!(output.as_ref().unwrap().status.success(), "{output:?}");
-        }
-        assert_eq!(differences(&responses(&cluster), &before, ""), Vec::<String>::new());
+        after(cluster, node);
         load.progress().await;
     }
     assert_eq!(load.failures(), 0, "requests failed after all retries");
-    load.verify(&cluster).await;
+    load.verify(cluster).await;
+}
+
+/// Stops all nodes, and starts them with the binary under test.
+fn restart_all(cluster: &mut Cluster) {
+    (0..cluster.size()).for_each(|node| cluster.stop(node).unwrap());
+    (0..cluster.size()).for_each(|node| cluster.upgrade(node).unwrap());
+    (0..cluster.size()).for_each(|node| cluster.wait_ready(node).unwrap());
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_rolling_restart_fails_no_request_and_keeps_pending_work() {
+    let mut cluster = Cluster::start(3).unwrap();
+    start_work(&cluster, tempfile::tempdir().unwrap().path());
+    let before = responses(&cluster);
+    roll(&mut cluster, 3, |cluster, node| {
+        cluster.wait_ready(node).unwrap();
+        run(cluster, &format!("cluster transfer {}", node + 1));
+        assert_eq!(differences(&responses(cluster), &before, ""), Vec::<String>::new());
+    })
+    .await;
     finish_work(&cluster);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_quiesced_cluster_has_one_checkpoint_and_holds_writes_back() {
+    let mut cluster = Cluster::start(3).unwrap();
+    let load = Load::start(&cluster).await;
+    for ends_by_restart in [false, true] {
+        let index = run(&cluster, "cluster quiesce")["index"].as_u64();
+        let write = cluster.cli(&["create", "lifecycle/held", "--timeout=1s"]).unwrap();
+        assert!(!write.status.success(), "{write:?}");
+        for member in run(&cluster, "cluster status")["members"].as_array().unwrap() {
+            assert!(member["snapshot"].as_u64() >= index && member["upgrade"].is_string());
+            assert_eq!(member["snapshot"], member["last"]);
+        }
+        if ends_by_restart {
+            restart_all(&mut cluster);
+        } else {
+            assert_eq!(run(&cluster, "cluster resume")["was_paused"], true);
+        }
+        load.progress().await;
+    }
+    load.verify(&cluster).await;
+}
+
+/// The last release has a lower feature level.
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs the binary of the last release in E2E_PREVIOUS_QUORATE"]
+async fn a_rolling_upgrade_from_the_last_release_stalls_and_a_full_stop_completes_it() {
+    let binary = Some(std::env::var_os("E2E_PREVIOUS_QUORATE").unwrap().into());
+    let mut cluster =
+        Cluster::start_with(ClusterOptions { binary, ..ClusterOptions::default() }).unwrap();
+    start_work(&cluster, tempfile::tempdir().unwrap().path());
+    let before = responses(&cluster);
+    roll(&mut cluster, 1, |cluster, node| {
+        cluster.wait_log(node, "cannot share a cluster with the one on node 2,3").unwrap();
+        assert!(!http::is_ok(cluster.api(node), "/readyz"));
+    })
+    .await;
+    restart_all(&mut cluster);
+    assert_eq!(differences(&responses(&cluster), &before, ""), Vec::<String>::new());
+    finish_work(&cluster);
+}
+
+#[test]
+#[ignore = "needs the binary of the last release in E2E_PREVIOUS_QUORATE"]
+fn dev_starts_on_a_directory_of_the_last_release_even_after_a_kill() {
+    let dir = tempfile::tempdir().unwrap();
+    let previous = std::env::var_os("E2E_PREVIOUS_QUORATE").unwrap();
+    let dev = Dev::spawn(Command::new(previous).arg("dev"), dir.path()).unwrap();
+    assert!(cli(&dev.endpoints, &["create", "lifecycle/a"]).unwrap().status.success());
+    drop(dev);
+    let dev = Dev::spawn(Command::new(quorate().unwrap()).arg("dev"), dir.path()).unwrap();
+    assert!(cli(&dev.endpoints, &["propose", "lifecycle/a", "start"]).unwrap().status.success());
 }

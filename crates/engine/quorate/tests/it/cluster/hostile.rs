@@ -39,7 +39,7 @@ async fn hostile_member_cannot_stop_the_others() {
         bounded(nodes[0].propose(format!("{number}"))).await.expect("all nodes are running");
     }
     stop(&nodes.pop().expect("there are three")).await;
-    let mut hostile = Attacker::new(&addresses(&cluster), steal_identity(&cluster.data_dir(n(3))));
+    let mut hostile = Attacker::impersonate(&addresses(&cluster), &cluster.data_dir(n(3)));
     let term_and_last = |id: NodeId| {
         let node = nodes.iter().find(|node| node.id() == id).expect("the node runs");
         (node.status().term.0, node.status().last_index.0)

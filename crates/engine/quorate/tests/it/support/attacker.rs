@@ -306,6 +306,16 @@ pub(crate) fn steal_identity(directory: &Path) -> quorate_transport::Identity {
 }
 
 impl Attacker {
+    /// Connects to all other members as the stopped node with this data directory.
+    pub(crate) fn impersonate(members: &[(u64, String)], directory: &Path) -> Attacker {
+        let identity = steal_identity(directory);
+        let record =
+            quorate_wal::NodeRecord::read(&RealDisk::open(directory).expect("it is there"));
+        let cluster = record.ok().flatten().and_then(|it| it.cluster).expect("it is a member");
+        let shown = move |peer| incarnation_for(identity.incarnation, peer);
+        Attacker::connect(members, identity, cluster, shown)
+    }
+
     /// Connects to all other members with this identity.
     pub(crate) fn new(
         members: &[(u64, String)],
@@ -323,6 +333,15 @@ impl Attacker {
         identity: quorate_transport::Identity,
         shown: impl Fn(NodeId) -> u128 + Send + Sync + 'static,
     ) -> Attacker {
+        Attacker::connect(members, identity, ClusterRecord::joined(identity.cluster), shown)
+    }
+
+    fn connect(
+        members: &[(u64, String)],
+        identity: quorate_transport::Identity,
+        cluster: ClusterRecord,
+        shown: impl Fn(NodeId) -> u128 + Send + Sync + 'static,
+    ) -> Attacker {
         let config = TransportConfig {
             initial_backoff_ms: 1,
             max_backoff_ms: 1,
@@ -330,9 +349,7 @@ impl Attacker {
         };
         let endpoint = Arc::new(Endpoint {
             identity,
-            bootstrap: Arc::new(SharedBootstrap::new(Bootstrap::member(ClusterRecord::joined(
-                identity.cluster,
-            )))),
+            bootstrap: Arc::new(SharedBootstrap::new(Bootstrap::member(cluster))),
             is_rolled_back: Arc::new(|| false),
             incarnation_for: Arc::new(shown),
             config,

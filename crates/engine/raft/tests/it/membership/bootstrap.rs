@@ -1,7 +1,9 @@
 //! The bootstrap protocol: a cluster forms only on request, and only from members that were all
 //! empty at one moment.
 
+use quorate_raft::baseline::Baseline;
 use quorate_raft::bootstrap::{Bootstrap, BootstrapConfig, ClusterRecord, Probe, ProbeReply};
+use quorate_raft::level::Level;
 use quorate_raft::types::ClusterId;
 
 use crate::support::cluster::id;
@@ -16,6 +18,7 @@ fn config(node: u64, incarnation: u128) -> BootstrapConfig {
         token: TOKEN,
         members,
         random: incarnation << 64,
+        level: Level::default(),
     }
 }
 
@@ -174,11 +177,13 @@ fn mismatched_settings_or_token_are_refused() {
 
 #[test]
 fn connection_from_a_later_member_reveals_the_cluster() {
-    let cluster = ClusterId::new(TOKEN, 1 << 100);
+    let cluster = ClusterRecord::joined(ClusterId::new(TOKEN, 1 << 100));
+    let baseline = Baseline::new(Level { engine: 1, machine: 2 });
     let mut node = Bootstrap::new(config(1, 1));
-    node.on_inbound_connection(id(2), cluster);
-    node.on_inbound_connection(id(4), ClusterId::new(8, 1 << 100));
+    node.on_inbound_connection(id(2), cluster.clone());
+    node.on_inbound_connection(id(4), ClusterRecord::joined(ClusterId::new(8, 1 << 100)));
+    node.on_inbound_connection(id(4), ClusterRecord { baseline, ..cluster.clone() });
     assert_eq!(node.decision(), None);
-    node.on_inbound_connection(id(4), cluster);
-    assert_eq!(node.decision(), Some(&ClusterRecord::joined(cluster)));
+    node.on_inbound_connection(id(4), cluster.clone());
+    assert_eq!(node.decision(), Some(&cluster));
 }

@@ -139,6 +139,7 @@ impl<S: StateMachine> Applier<S> {
     /// level.
     pub fn new(machine: S, supported: Level, limits: SessionLimits) -> Applier<S> {
         Applier {
+            level: if machine.has_one_level() { supported } else { Level::FIRST },
             machine,
             sessions: Sessions::new(limits),
             applied: EntryId::ZERO,
@@ -153,7 +154,6 @@ impl<S: StateMachine> Applier<S> {
             verification: None,
             compaction: Index(0),
             membership: None,
-            level: Level::FIRST,
             supported,
             checksums: Vec::new(),
             reply: Vec::new(),
@@ -385,6 +385,7 @@ impl<S: StateMachine> Applier<S> {
             CommandKind::User | CommandKind::Group | CommandKind::Pack => {}
             // Repeating it does no harm, so its reply is not cached.
             CommandKind::Maintenance => return self.maintain(&body),
+            CommandKind::Quiesce => return self.maintain(&[Maintenance::Repair as u8]),
             CommandKind::OpenSession => return self.open_session(request_id.as_ref(), principal),
             CommandKind::RaiseLevel => return self.raise_level(&body),
             CommandKind::QueryLevel => {
@@ -554,8 +555,8 @@ impl<S: StateMachine> Applier<S> {
         }
     }
 
-    fn maintain(&mut self, body: &Bytes) -> Result<(), ProposeError> {
-        let maintenance = Maintenance::ALL.into_iter().find(|kind| body[..] == [*kind as u8]);
+    fn maintain(&mut self, body: &[u8]) -> Result<(), ProposeError> {
+        let maintenance = Maintenance::ALL.into_iter().find(|kind| body == [*kind as u8]);
         let maintenance =
             maintenance.ok_or_else(|| invalid_entry("unknown kind of maintenance"))?;
         self.begin_maintenance(maintenance);
@@ -798,7 +799,7 @@ impl<S: StateMachine> Applier<S> {
     }
 
     fn finish_load(&mut self, meta: &SnapshotMeta) {
-        self.level = meta.level;
+        self.level = if self.machine.has_one_level() { self.supported } else { meta.level };
         self.applied = meta.last;
         self.epoch = meta.epoch;
         self.timestamp_ms = meta.timestamp_ms;

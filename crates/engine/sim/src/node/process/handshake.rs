@@ -42,6 +42,9 @@ impl Process {
         let node = self.pid.node;
         let peer = other.pid.node;
         let start = self.identity.start();
+        if self.cluster().baseline != other.cluster().baseline {
+            return false;
+        }
         match other.identity.admit_inbound(node, self.claim()) {
             Ok(()) => {}
             Err(LogError::StaleStart { known, .. }) => {

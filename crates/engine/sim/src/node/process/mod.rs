@@ -19,6 +19,7 @@ use quorate_persist::log::LogWriter;
 use quorate_persist::transfer::{ChunkJob, Transfers};
 use quorate_persist::{Failure, SnapshotDir, Transient, checkpoint, state};
 use quorate_raft::config::Config;
+use quorate_raft::level::Level;
 use quorate_raft::message::Message;
 use quorate_raft::raft::Raft;
 use quorate_raft::ready::RaftEvent;
@@ -43,6 +44,7 @@ use crate::check::{NodeView, Violation};
 use crate::disk::{SimDisk, SimFile, StoreDamage};
 use crate::node::clock::{Clock, TICK_US, Timer};
 use crate::node::config;
+use crate::node::full_stop::NEW_LEVEL;
 use crate::node::levels;
 use crate::node::rollout::Stage;
 use crate::node::storage;
@@ -166,7 +168,12 @@ impl Process {
             env.count(stage.name());
             env.log_node(node, || stage.name().into());
         }
-        let max_level = levels::max_level(pid, &env.profile, stage);
+        let has_one_level = env.runs_new_release(node);
+        let max_level = match env.full_stop {
+            Some(_) if has_one_level => NEW_LEVEL,
+            Some(_) => Level::FIRST,
+            None => levels::max_level(pid, &env.profile, stage),
+        };
         let factory = env.user_check.as_ref().map(|check| check.factory(stage));
         let extension = env.extension.as_deref();
         let (cache_bytes, max_unsaved_bytes) = config::storage_config(pid, &env.profile);
@@ -181,6 +188,7 @@ impl Process {
         if let Some(mut rng) = tuning::rng_of("state", pid, &env.profile) {
             machine.tune(&mut rng);
         }
+        machine.has_one_level = has_one_level;
         let mut applier = Applier::new(machine, max_level, limits.tables.clone());
         let damaged_store = disk.store_damage().map(|_| disk.state_storage());
         let state = state::open(&mut applier, &disk, max_unsaved_bytes).map_err(|error| {
@@ -201,6 +209,9 @@ impl Process {
         })?;
         let storage::Opened { log, stored, entries, identity } = opened;
         env.checks.on_start(node, &stored, &entries).map_err(StartError::Violation)?;
+        if let Some(full_stop) = &mut env.full_stop {
+            full_stop.check.on_start(pid, identity.cluster().baseline);
+        }
         env.log_node(node, || {
             let state = format::hard_state(stored.hard_state);
             format!("starts process {} with {state}, last {}", pid.number, stored.last)
@@ -215,10 +226,12 @@ impl Process {
         let core = config::core_config(pid, identity.incarnation(), &env.profile, &limits);
         let checkpoints = applier.is_on_disk();
         let raft = Raft::new(Config { checkpoints, features: max_level, ..core }, stored);
+        let mut replica_config = config::replica_config(pid, &env.profile, &limits);
+        replica_config.auto_raise_level &= !has_one_level;
         let mut running = Process {
             pid,
             stage,
-            replica: Replica::new(config::replica_config(pid, &env.profile, &limits), raft)
+            replica: Replica::new(replica_config, raft)
                 .with_command_type::<<CombinedMachine as StateMachine>::Command>(),
             limits,
             writer: LogWriter::new(log),
@@ -272,6 +285,10 @@ impl Process {
     pub(crate) fn is_damaged(&self) -> bool {
         let status = self.raft().status();
         status.damaged_entries > 0 || status.snapshot_lost
+    }
+
+    pub(crate) fn is_quiesced(&self) -> bool {
+        self.replica.is_quiesced()
     }
 
     pub(crate) fn state(&self) -> &Ledger {
@@ -744,6 +761,9 @@ impl Process {
             env.checks.on_state(node, *index, *fingerprint)?;
         }
         self.fingerprints_seen = state.fingerprints_len();
+        if let Some(full_stop) = &mut env.full_stop {
+            full_stop.check.on_applied(self.identity.cluster().baseline, state)?;
+        }
         if read_failed {
             // The replies were right, but what the extension has looked up for its checks is not.
             return Ok(Stopped::Disk);

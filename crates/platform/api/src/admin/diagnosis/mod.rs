@@ -3,6 +3,7 @@
 //! module, so that they agree.
 
 mod storage;
+mod upgrade;
 mod work;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -25,6 +26,8 @@ pub enum FindingCode {
     NoResponse,
     /// A node has an empty data directory, and waits for its cluster or for `quorate cluster init`.
     Bootstrapping,
+    /// A node is quiesced for an upgrade, or waits to begin one.
+    Upgrading,
     /// There is no leader, or it has no quorum, so writes and reads wait.
     NoLeader,
     /// The nodes that were asked belong to different clusters.
@@ -90,6 +93,8 @@ pub enum FindingCode {
     TasksUnpolled,
     /// Work has waited for a minute or more, for example for the storage quota.
     WorkWaiting,
+    /// A version in use has an error for which this release would refuse it as a new one.
+    VersionOutdated,
     /// A node has newer time zone rules than the cluster uses.
     TimeZonesOutdated,
     /// The cluster has two voters, so it survives the loss of neither.
@@ -108,6 +113,7 @@ impl FindingCode {
     pub fn severity(self) -> FindingSeverity {
         match self {
             FindingCode::NoResponse
+            | FindingCode::Upgrading
             | FindingCode::NoLeader
             | FindingCode::DifferentClusters
             | FindingCode::Diverged
@@ -141,6 +147,7 @@ impl FindingCode {
             | FindingCode::Incidents
             | FindingCode::TasksUnpolled
             | FindingCode::WorkWaiting
+            | FindingCode::VersionOutdated
             | FindingCode::TimeZonesOutdated
             | FindingCode::TwoVoters
             | FindingCode::Removed => FindingSeverity::Warning,
@@ -180,8 +187,15 @@ pub fn findings(statuses: &[ClusterStatus]) -> Vec<Finding> {
         return vec![no_cluster(statuses)];
     }
     let views: Vec<_> = statuses.iter().filter(|status| status.cluster == best.cluster).collect();
+    let upgrading = upgrade::waits(&views);
+    if best.leader.is_none() && !upgrading.is_empty() {
+        // The same holds for nodes that wait for an upgrade.
+        return upgrading.into_iter().map(upgrade::without_leader).collect();
+    }
     let running = running_members(best, &views);
     let mut findings: Vec<Finding> = no_leader(best).into_iter().collect();
+    findings.extend(upgrading);
+    findings.extend(best.outdated_versions.iter().map(upgrade::outdated));
     findings.extend(different_clusters(statuses));
     let empty =
         statuses.iter().flat_map(|status| &status.members).filter(|member| member.bootstrapping);

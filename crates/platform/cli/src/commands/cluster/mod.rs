@@ -1,8 +1,9 @@
 //! `quorate cluster`: initialization, status, membership changes, leadership transfer and the time.
 
+mod upgrade;
 mod watch;
 
-use quorate_api::cluster::{AddMember, ClusterStatus, Member, MemberChanged, NodeId};
+use quorate_api::cluster::{AddMember, BeginUpgrade, ClusterStatus, Member, MemberChanged, NodeId};
 use quorate_api::diagnosis::findings;
 use quorate_api::status_codes::Exit;
 use quorate_client::ClientError;
@@ -20,9 +21,21 @@ pub(crate) enum ClusterCommand {
     Init,
     /// Show the status of every node, once or as a live view
     Status(watch::WatchArgs),
-    /// Resume a restored cluster, so that it accepts proposals and processes timers, tasks and
-    /// messages
+    /// Resume a restored or quiesced cluster, so that it accepts proposals and processes timers, tasks
+    /// and messages
     Resume,
+    /// Hold back writes and bring all nodes to one checkpoint, before you stop them for an upgrade
+    Quiesce,
+    /// Let the nodes begin an upgrade that is not exact; `quorate doctor` says why they wait
+    Upgrade {
+        /// Begin without these voters, which are down
+        #[arg(long, value_name = "NODE", value_delimiter = ',')]
+        without: Vec<NodeId>,
+        /// Apply the entries that no checkpoint covers with this release, which may change results
+        /// that were acknowledged
+        #[arg(long)]
+        replay: bool,
+    },
     /// Add a node; it becomes a voter once it has started and caught up
     Add {
         /// The new node's peer address
@@ -75,6 +88,10 @@ pub(crate) async fn run(
     match command {
         ClusterCommand::Init => init(context).await,
         ClusterCommand::Resume => resume(context).await,
+        ClusterCommand::Quiesce => upgrade::quiesce(context).await,
+        ClusterCommand::Upgrade { without, replay } => {
+            upgrade::begin(context, &BeginUpgrade { without, replay }).await
+        }
         ClusterCommand::Status(args) if args.watch => {
             watch::run(&mut context.output, global, &args).await
         }
@@ -152,7 +169,7 @@ async fn add(context: &mut Context, add: &AddMember) -> Result<Exit, CliError> {
     let members = context.client.cluster().await.map(|status| status.members).unwrap_or_default();
     if let Some(level) = members.iter().filter_map(|member| member.feature_level).max() {
         warn(&format!(
-            "node {} must support feature level {level}; use the same version of Quorate as on the other nodes",
+            "node {} must have feature level {level}; use the same version of Quorate as on the other nodes",
             added.id
         ));
     }
@@ -267,6 +284,9 @@ pub(crate) fn role(member: &Member) -> String {
     }
     if member.bootstrapping {
         role.push_str(" (bootstrapping)");
+    }
+    if member.upgrade.is_some() {
+        role.push_str(" (upgrading)");
     }
     if member.store_damaged {
         role.push_str(" (store damaged)");

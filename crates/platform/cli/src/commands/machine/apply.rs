@@ -35,10 +35,17 @@ pub(crate) struct ApplyArgs {
 
 pub(crate) async fn run(context: &mut Context, args: ApplyArgs) -> Result<Exit, CliError> {
     let ApplyArgs { files, dry_run, strict, force, rollback } = args;
-    let sources =
+    let mut sources =
         files.iter().map(|path| DefinitionFile::read(path)).collect::<Result<Vec<_>, _>>()?;
-    sources.iter().for_each(DefinitionFile::print_diagnostics);
-    if sources.iter().any(|source| source.checked.definition.is_none()) {
+    let mut is_valid = true;
+    for source in &mut sources {
+        if !source.checked.errors.is_empty() && is_stored(context, source).await {
+            source.demote_errors();
+        }
+        source.print_diagnostics();
+        is_valid &= source.checked.errors.is_empty();
+    }
+    if !is_valid {
         return Err(CliError::new(Exit::Error, "a definition is invalid; nothing was applied")
             .hint("use `quorate check FILE` to validate definitions without a cluster"));
     }
@@ -74,6 +81,12 @@ pub(crate) async fn run(context: &mut Context, args: ApplyArgs) -> Result<Exit, 
         return Err(CliError::new(Exit::Rejected, "the plan has warnings"));
     }
     Ok(Exit::Ok)
+}
+
+/// Whether the cluster has this very definition. It then accepts it again, whatever `check` finds.
+async fn is_stored(context: &Context, source: &DefinitionFile) -> bool {
+    source.checked.runnable.is_some()
+        && context.client.apply_all([source.text.clone()]).dry_run().await.is_ok()
 }
 
 fn has_warnings(Deployment { machines, breaks, warnings, .. }: &Deployment) -> bool {

@@ -6,8 +6,8 @@ use quorate_api::status_codes::Exit;
 use quorate_machine::diagram::{self, Counts};
 
 use crate::commands::machine::file::{DefinitionFile, is_file};
-use crate::commands::machine::parse_stored;
 use crate::context::Context;
+use crate::context::parse_definition;
 use crate::error::CliError;
 use crate::options::GlobalArgs;
 use crate::output::Output;
@@ -42,7 +42,7 @@ pub(crate) async fn run(
         let context = Context::new(global)?;
         let read_error = |error| CliError::from_read(error, source);
         let stored = context.definition(source, None).await.map_err(read_error)?;
-        (parse_stored(&stored)?, context.client.count(source).await.map_err(read_error)?.states)
+        (parse_definition(&stored)?, context.client.count(source).await.map_err(read_error)?.states)
     };
     let diagram = match args.format {
         DiagramFormat::Mermaid => diagram::mermaid(&definition, &counts),

@@ -7,7 +7,8 @@ use std::sync::Arc;
 
 use quorate_api::status_codes::Exit;
 use quorate_machine::{
-    BUILT_IN, Definition, FindingSeverity, Format, MAX_SOURCE_BYTES, check_deployment,
+    BUILT_IN, Definition, Diagnostic, FindingSeverity, Format, MAX_SOURCE_BYTES, Severity,
+    check_deployment,
 };
 
 use crate::error::CliError;
@@ -60,6 +61,14 @@ impl DefinitionFile {
         file.checked
             .definition
             .ok_or_else(|| CliError::new(Exit::Error, "the definition is invalid"))
+    }
+
+    /// Turns the errors into warnings.
+    pub(crate) fn demote_errors(&mut self) {
+        let errors = self.checked.errors.drain(..);
+        self.checked
+            .warnings
+            .extend(errors.map(|error| Diagnostic { severity: Severity::Warning, ..error }));
     }
 
     /// Writes errors and warnings to stderr.

@@ -11,13 +11,10 @@ pub(crate) mod migrate;
 pub(crate) mod statistics;
 
 use quorate_api::definition::MachineSummary;
-use std::sync::Arc;
 
-use quorate_api::definition::MachineDefinition;
 use quorate_api::status_codes::Exit;
-use quorate_machine::{Definition, Format};
 
-use crate::context::Context;
+use crate::context::{Context, parse_definition};
 use crate::error::CliError;
 use crate::output::stderr::note;
 use crate::output::{number, pages};
@@ -114,7 +111,7 @@ async fn show(context: &mut Context, name: &str, version: Option<u64>) -> Result
         context.output.value(&stored)?;
         return Ok(Exit::Ok);
     }
-    let definition = parse_stored(&stored)?;
+    let definition = parse_definition(&stored)?;
     let counts = context.client.count(name).await.map_err(read_error)?.states;
     let row = |state| {
         let path = definition.state_name(state);
@@ -136,14 +133,4 @@ async fn show(context: &mut Context, name: &str, version: Option<u64>) -> Result
 /// Abbreviates a hash.
 fn short(hash: &str) -> String {
     hash.get(..12).unwrap_or(hash).to_owned()
-}
-
-/// Parses a definition that the cluster has returned.
-pub(crate) fn parse_stored(stored: &MachineDefinition) -> Result<Arc<Definition>, CliError> {
-    quorate_machine::parse(&stored.definition.to_string(), Format::Json).definition.ok_or_else(
-        || {
-            CliError::new(Exit::Error, format!("cannot read the definition of {}", stored.machine))
-                .hint("upgrade this program to the server's version")
-        },
-    )
 }

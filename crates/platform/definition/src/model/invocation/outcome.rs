@@ -25,10 +25,13 @@ pub enum OutcomeKind {
     Completed,
     /// The child accepted its cancel event, and has ended since.
     Cancelled,
+    /// A task has certainly had no effect: its handler reported a permanent error on its own, and no
+    /// other attempt has begun. Definitions read this as `Failed`, and it is not part of the order.
+    Refused,
 }
 
 impl OutcomeKind {
-    /// All outcomes, in ascending order.
+    /// All outcomes that definitions tell apart, in ascending order.
     pub const ALL: [OutcomeKind; 5] =
         [Self::NotStarted, Self::Failed, Self::Unknown, Self::Completed, Self::Cancelled];
 
@@ -36,7 +39,7 @@ impl OutcomeKind {
     pub fn as_str(self) -> &'static str {
         match self {
             OutcomeKind::NotStarted => "not_started",
-            OutcomeKind::Failed => "failed",
+            OutcomeKind::Failed | OutcomeKind::Refused => "failed",
             OutcomeKind::Unknown => "unknown",
             OutcomeKind::Completed => "completed",
             OutcomeKind::Cancelled => "cancelled",

@@ -8,7 +8,7 @@ use quorate_definition::Definition;
 
 use super::View;
 use crate::access::principal_of;
-use crate::deployment::{DefineCommand, Defined, dependents, plan_deployment};
+use crate::deployment::{DefineCommand, Defined, dependents, plan_deployment, versions_in_use};
 use crate::error::{QueryError, reading};
 use crate::invocation::list_items;
 
@@ -16,6 +16,11 @@ impl View {
     /// Returns the in-use definitions of other machines that invoke `machine` or send it messages.
     pub fn dependents(&self, machine: &str) -> Vec<Arc<Definition>> {
         dependents(&self.db, machine)
+    }
+
+    /// Returns the latest version of each machine, and those with unfinished instances or work.
+    pub fn versions_in_use(&self) -> Vec<Arc<Definition>> {
+        versions_in_use(&self.db)
     }
 
     /// Dry-runs the deployment `command` as `actor`. Returns the reply that it would receive (with

@@ -3,7 +3,7 @@
 use quorate_machine::{Command, Limits, Topic};
 use serde_json::{Value, json};
 
-use super::{Changes, Jobs, failure, instances, queue, success};
+use super::{Changes, Jobs, failure, instances, permanent, queue, success};
 use crate::support::summary;
 
 const SAGA: &str = r#"
@@ -48,13 +48,17 @@ fn the_refund_waits_for_the_charge_that_is_in_flight() {
 fn the_outcome_says_what_is_known_about_all_attempts() {
     for (steps, expected) in [
         ("start cancel release", "unknown"),
-        ("start fail cancel", "failed"),
-        ("start cancel fail", "failed"),
+        ("start refuse cancel", "failed"),
+        ("start fail cancel", "unknown"),
+        ("start cancel fail", "unknown"),
+        ("start cancel refuse", "unknown"),
+        ("start fail wait start refuse cancel", "unknown"),
+        ("start release start refuse cancel", "unknown"),
         ("start cancel wait", "unknown"),
         ("start wait wait start fail cancel", "unknown"),
         ("start interrupt start fail cancel", "unknown"),
         ("start incompatibility cancel", "completed"),
-        ("start hold fail wait cancel", "failed"),
+        ("start hold fail wait cancel", "unknown"),
     ] {
         let mut jobs = Jobs::new(SAGA);
         jobs.add("a");
@@ -64,6 +68,7 @@ fn the_outcome_says_what_is_known_about_all_attempts() {
                 "start" => lease = Some(jobs.start()),
                 "wait" => _ = jobs.wait(30_000),
                 "fail" => _ = jobs.report(lease.unwrap(), failure("flaky")),
+                "refuse" => _ = jobs.report(lease.unwrap(), permanent("declined")),
                 "interrupt" => {
                     let mut report = failure("outcome_unknown");
                     report["delay_ms"] = 0.into();

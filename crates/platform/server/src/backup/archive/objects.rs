@@ -12,7 +12,7 @@ use std::ops::Range;
 
 use bytes::{Bytes, BytesMut};
 use quorate::ClusterId;
-use quorate::internal::{Entry, FORMAT_VERSION, SnapshotMeta};
+use quorate::internal::{Entry, FIRST_FORMAT, SnapshotMeta, is_readable};
 use quorate::on_disk::FileInfo;
 use quorate_api::feed::Position;
 use serde::de::DeserializeOwned;
@@ -106,17 +106,16 @@ impl Base {
     }
 }
 
-fn checksum(name: &str, cluster: ClusterId, body: &[u8]) -> [u8; 8] {
+fn checksum(name: &str, format: u8, cluster: ClusterId, body: &[u8]) -> [u8; 8] {
     let mut hasher = Xxh3Default::new();
-    [name.as_bytes(), &[FORMAT_VERSION], &cluster.0, body]
-        .iter()
-        .for_each(|part| hasher.update(part));
+    [name.as_bytes(), &[format], &cluster.0, body].iter().for_each(|part| hasher.update(part));
     hasher.digest().to_le_bytes()
 }
 
 /// Puts the frame around a body.
 pub(in crate::backup) fn seal(name: &str, cluster: ClusterId, body: &[u8]) -> Vec<u8> {
-    [MAGIC, &[FORMAT_VERSION][..], &cluster.0, &checksum(name, cluster, body), body].concat()
+    let checksum = checksum(name, FIRST_FORMAT, cluster, body);
+    [MAGIC, &[FIRST_FORMAT][..], &cluster.0, &checksum, body].concat()
 }
 
 /// Returns the body that holds a value.
@@ -133,11 +132,13 @@ pub(super) fn unseal(name: &str, object: &Bytes) -> Result<(ClusterId, Bytes)> {
     };
     let (format, cluster, (expected, body)) =
         split().ok_or_else(|| ArchiveError::damaged(name, "has no valid header"))?;
-    match (format == FORMAT_VERSION, checksum(name, cluster, body) == *expected) {
-        (true, true) => Ok((cluster, object.slice_ref(body))),
-        (false, false) => Err(ArchiveError::OtherFormat(format)),
-        _ => Err(ArchiveError::damaged(name, "does not match its checksum")),
+    if checksum(name, format, cluster, body) != *expected {
+        return Err(ArchiveError::damaged(name, "does not match its checksum"));
     }
+    if !is_readable(format) {
+        return Err(ArchiveError::OtherFormat(format));
+    }
+    Ok((cluster, object.slice_ref(body)))
 }
 
 fn unreadable(name: &str) -> ArchiveError {

@@ -11,7 +11,7 @@ use std::sync::Arc;
 
 use quorate::internal::Entry;
 use quorate::recovery::{BackupContents, Recovered, RestoreOptions, restore_parts};
-use quorate_machine::Command;
+use quorate_machine::{Command, MAX_FEATURE_LEVEL};
 
 use self::download::Download;
 use super::archive::{Catalog, timestamp};
@@ -103,6 +103,15 @@ impl Archive {
             let purges = commands.len() as u64;
             let index = plan.index();
             let time_ms = plan.last.as_ref().map_or(plan.route.base.time_ms, |it| it.timestamp_ms);
+
+            let base = plan.route.base;
+            if plan.last.is_some() && plan.base.meta(base)?.level.machine < MAX_FEATURE_LEVEL {
+                warnings.push(format!(
+                    "an earlier release has applied the entries {} to {index}, and this one may apply them with \
+                     other results; to avoid that, restore with the earlier release, and then upgrade",
+                    base.link.index + 1
+                ));
+            }
 
             let parts = plan.base.parts(plan.route.base);
             let log_bytes: u64 = plan.route.segments.iter().map(|it| catalog.segments[it]).sum();

@@ -323,7 +323,7 @@ impl Source for Leader {
             epoch: 0,
             membership_index: Index(1),
             membership: Arc::new(Membership::from_voters([NodeId::new(1)])),
-            level: Level::FIRST,
+            level: Level::supported_with(quorate_machine::MAX_FEATURE_LEVEL),
         };
         let contents: Vec<_> = history.entries.chunks(ENTRIES_PER_FILE).map(encode).collect();
         let info = |bytes: &Bytes| FileInfo {

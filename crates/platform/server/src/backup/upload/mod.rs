@@ -20,6 +20,7 @@ use std::convert::Infallible;
 use std::time::Duration;
 
 use quorate_api::storage::BackupStatus;
+use quorate_machine::MAX_FEATURE_LEVEL;
 use tokio::sync::{Mutex, watch};
 use tokio::time::{Instant, sleep_until, timeout};
 
@@ -99,7 +100,14 @@ impl<S: Source> Uploader<'_, S> {
         let Some(end) = chain.ends().pop() else { return Ok(evidence) };
         let name = chain.route(end, |_| true).expect("a base leads to each link").base;
         let base = if_intact(self.objects.read::<Base>(&name.name()).await)?;
-        self.update(|progress| progress.resume(&catalog, end, base.map(|it| (name, it))));
+        // Entries of this level must not continue a chain of an earlier one, or a restore would
+        // apply that chain's entries by other rules than the cluster did.
+        let meta = base.as_ref().and_then(|base| base.meta(name).ok());
+        let is_upgraded = meta.is_some_and(|meta| meta.level.machine < MAX_FEATURE_LEVEL);
+        self.update(|progress| {
+            progress.resume(&catalog, end, base.map(|it| (name, it)));
+            progress.has_gap = is_upgraded;
+        });
         Ok(evidence)
     }
 

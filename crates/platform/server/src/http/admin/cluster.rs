@@ -2,9 +2,9 @@
 
 use axum::extract::State;
 use quorate_api::cluster::{
-    AddMember, ClusterInitialized, ClusterResumed, ClusterStatus, ConfirmTime,
-    LeadershipTransferred, MemberAdded, MemberChanged, NodeId, PauseStatus, TimeConfirmed,
-    Transfer,
+    AddMember, BeginUpgrade, ClusterInitialized, ClusterQuiesced, ClusterResumed, ClusterStatus,
+    ConfirmTime, LeadershipTransferred, MemberAdded, MemberChanged, NodeId, PauseStatus,
+    TimeConfirmed, Transfer, UpgradeBegun,
 };
 use quorate_api::monitoring::{ElectionList, FindingList, RecentMetrics};
 use serde::Deserialize;
@@ -23,6 +23,8 @@ resource![
     init_cluster,
     get_pause_status,
     resume_cluster,
+    quiesce_cluster,
+    begin_upgrade,
     transfer_leadership,
     confirm_time,
     add_member,
@@ -269,7 +271,7 @@ async fn get_pause_status(
     service.get_pause_status(&context).await
 }
 
-/// Resume a cluster that is paused after a restore
+/// Resume a cluster that is paused after a restore, or quiesced
 ///
 /// Overdue timers then fire, and tasks start, even those that the old cluster
 /// has run since the backup. Queues that an operator has paused stay paused.
@@ -283,4 +285,44 @@ async fn resume_cluster(
     context: RequestContext,
 ) -> Result<Json<ClusterResumed>> {
     service.resume_cluster(&context).await.map(Json)
+}
+
+/// Bring all nodes to one checkpoint before an upgrade
+///
+/// Writes and timers then wait until the nodes are restarted, or the cluster is resumed. Reads continue.
+#[cfg_attr(feature = "schemas", utoipa::path(
+    post, path = "/v1/cluster/quiesce", tag = "cluster", params(Timeout),
+    responses((status = 200, description = "All members that respond have the checkpoint.", body = ClusterQuiesced)),
+    extensions(
+        ("x-role" = json!("operator")), ("x-method" = json!("cluster.quiesce")),
+        ("x-idempotent" = json!(true)), ("x-waits-for" = json!("leader")),
+    ),
+))]
+async fn quiesce_cluster(
+    State(service): State<Service>,
+    context: RequestContext,
+) -> Result<Json<ClusterQuiesced>> {
+    service.quiesce_cluster(&context).await.map(Json)
+}
+
+/// Let an upgrade begin that is not exact
+///
+/// Send it to any node that waits for one. With TLS, it needs the certificate of a node, or one that
+/// `access.operators` lists.
+///
+/// Fails with `refused` if the nodes wait for more than the request allows.
+#[cfg_attr(feature = "schemas", utoipa::path(
+    post, path = "/v1/cluster/upgrade", tag = "cluster", params(Timeout), request_body = BeginUpgrade,
+    responses((status = 200, description = "The node has begun its upgrade.", body = UpgradeBegun)),
+    extensions(
+        ("x-role" = json!("operator")), ("x-method" = json!("cluster.beginUpgrade")),
+        ("x-idempotent" = json!(true)), ("x-waits-for" = json!("leader")),
+    ),
+))]
+async fn begin_upgrade(
+    State(service): State<Service>,
+    context: RequestContext,
+    Json(request): Json<BeginUpgrade>,
+) -> Result<Json<UpgradeBegun>> {
+    service.begin_upgrade(&context, request).await.map(Json)
 }

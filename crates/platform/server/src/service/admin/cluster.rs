@@ -30,7 +30,7 @@ impl Service {
         &self,
         context: &RequestContext,
     ) -> Result<ClusterInitialized> {
-        self.authorize_init(context)?;
+        self.authorize_without_state(context)?;
         let timeout = context.timeout.unwrap_or(self.timeouts.proposal);
         // An interrupt would end the request because there is no leader, so only the shutdown does.
         let init = self.supervisor.stopping.run_until_cancelled(self.node.init_cluster());
@@ -73,11 +73,12 @@ impl Service {
         let timeout = status_timeout(timeout);
         // This comes first, because the replay may end after the reads below have seen an old state.
         let replay = self.replay_progress();
-        let (reports, queues, blocked, suspended, time_zones, usage) = tokio::join!(
+        let (reports, queues, blocked, suspended, outdated, time_zones, usage) = tokio::join!(
             self.node.cluster_status(timeout),
             with_timeout(Some(timeout), self.local_task_queues(context)),
             with_timeout(Some(timeout), self.local_work_problems(context, now_ms())),
             with_timeout(Some(timeout), self.local_suspensions(context)),
+            with_timeout(Some(timeout), self.outdated_versions(context)),
             self.local_time_zones(timeout),
             self.local_usage(timeout)
         );
@@ -107,6 +108,7 @@ impl Service {
             failed: Vec::new(),
             task_problems: queues.iter().filter_map(|it| it.problems(machine_time_ms)).collect(),
             work_problems: blocked.and_then(Result::ok).unwrap_or_default(),
+            outdated_versions: outdated.and_then(Result::ok).unwrap_or_default(),
             suspended_machines: suspended.machines,
             paused: suspended.is_cluster_paused,
             replay,
@@ -290,6 +292,7 @@ impl Service {
             stalled: status.stalls.stalled().map(|(stage, _)| stage.to_owned()),
             catching_up: status.catching_up,
             bootstrapping: status.bootstrapping,
+            upgrade: status.upgrade.clone(),
             damaged_entries: status.damaged_entries,
             snapshot_lost: status.snapshot_lost,
             store_damaged: status.store_damaged,
@@ -356,7 +359,7 @@ pub(in crate::service) fn api_id(id: NodeId) -> api::NodeId {
     api::NodeId::new(id.get())
 }
 
-fn node_id(id: api::NodeId) -> Result<NodeId> {
+pub(super) fn node_id(id: api::NodeId) -> Result<NodeId> {
     NodeId::checked(id.get()).ok_or_else(|| {
         ApiError::invalid_argument(
             format!("invalid node id {id}"),

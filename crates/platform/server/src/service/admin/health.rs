@@ -35,7 +35,10 @@ impl Service {
         let findings = diagnosis::of_member(&self.member(&status, status.commit_index.0));
         let leader = match status.leader {
             Some(leader) => pass("leader", format!("node {} is the leader", leader.get())),
-            None => fail("leader", "no leader is known"),
+            None => match self.node.upgrade_wait() {
+                Some(wait) => fail("leader", format!("this node waits for an upgrade: {wait}")),
+                None => fail("leader", "no leader is known"),
+            },
         };
         // Write errors other than a full disk stop the node, which the first check reports.
         let unpersisted = status.last_index.0.saturating_sub(status.persisted_index.0);

@@ -7,6 +7,7 @@
 //! - `metadata`: what the server adds to the status of its node
 //! - `storage`: the storage quota, the retention of the feed, verification and compaction
 //! - `suspensions`: the machines that are suspended
+//! - `upgrade`: upgrades to a new feature level
 //! - `watermark`: refuses new work before the disks are full
 //! - `test_clock`: the clock that tests advance
 //! - `time_zones`: the rules of time zones
@@ -20,6 +21,7 @@ pub(super) mod storage;
 pub(super) mod suspensions;
 pub(super) mod test_clock;
 pub(super) mod time_zones;
+pub(super) mod upgrade;
 pub(super) mod watermark;
 
 use std::time::Duration;

@@ -1,12 +1,15 @@
 //! The machines that are suspended by an operator or after a panic (ADR 11), and the pause of a
 //! restored cluster (ADR 21).
 
+use quorate::ProposeError;
 use quorate_api::access::Role;
 use quorate_api::cluster::{ClusterResumed, PauseStatus, ReplayProgress};
 use quorate_api::definition::{HOUSEKEEPING, MachineResumed, MachineSuspended};
 use quorate_machine::{Command, QueryError, Reply, TableOutcome};
 
+use super::cluster::status_timeout;
 use crate::error::{ApiError, Result};
+use crate::service::request::read::with_timeout;
 use crate::service::{Read, RequestContext, Service};
 
 /// What stands still, as far as this node has applied the log.
@@ -28,14 +31,21 @@ impl Service {
         self.read(context, |registry, _| Ok(PauseStatus { paused: registry.is_paused() })).await
     }
 
-    /// Ends the pause of a restored cluster, if it has one.
+    /// Ends the pause of a restored or quiesced cluster, if it has one.
     pub(crate) async fn resume_cluster(&self, context: &RequestContext) -> Result<ClusterResumed> {
         self.authorize(context, Role::Operator)?;
+        // Only the leader is sure to know about the hold, because a restart ends it on a node.
+        let members = self.node.cluster_status(status_timeout(None)).await;
+        let was_quiesced = members.iter().flat_map(|it| &it.status).any(|it| it.upgrade.is_some());
+        if was_quiesced {
+            let resumed = with_timeout(context.timeout, self.node.quiesce(false)).await;
+            resumed.unwrap_or(Err(ProposeError::TimedOut))?;
+        }
         let Reply::Table(changed) = self.execute_admin(context, Command::ResumeCluster).await?
         else {
             return Err(ApiError::unexpected_reply());
         };
-        Ok(ClusterResumed { was_paused: changed.outcome == TableOutcome::Done })
+        Ok(ClusterResumed { was_paused: was_quiesced || changed.outcome == TableOutcome::Done })
     }
 
     /// Suspends a machine until it is resumed.

@@ -20,7 +20,7 @@ use crate::erased::run_blocking;
 use crate::error::{ApiError, Result};
 use crate::service::{RequestContext, Service};
 
-/// A valid definition, with its lints.
+/// A definition that is valid or already stored, with its lints.
 struct Parsed {
     definition: Arc<Definition>,
     warnings: Vec<DefinitionError>,
@@ -118,9 +118,21 @@ impl Service {
             let [errors, warnings] = [checked.errors, checked.warnings].map(|list| {
                 list.iter().map(|diagnostic| diagnostic.to_api(&name, &source)).collect::<Vec<_>>()
             });
-            Ok(Parsed { definition: checked.definition.ok_or_else(|| invalid(errors))?, warnings })
+            (checked.runnable, errors, warnings)
         };
-        run_blocking(move || permit.run(parse)).await.map_err(ApiError::internal)?
+        let (runnable, errors, warnings) =
+            run_blocking(move || permit.run(parse)).await.map_err(ApiError::internal)?;
+        let Some(definition) = runnable else { return Err(invalid(errors)) };
+        if !errors.is_empty() {
+            // An earlier release may have accepted it, and a pipeline still applies it on each run.
+            let wanted = Arc::clone(&definition);
+            if !context.has_role(Role::Definer, definition.name())
+                || !self.with_view(context, move |view| is_stored(view, &wanted)).await?
+            {
+                return Err(invalid(errors));
+            }
+        }
+        Ok(Parsed { definition, warnings: [errors, warnings].concat() })
     }
 
     async fn deploy(
@@ -258,16 +270,19 @@ fn explain_rollback(error: ApiError) -> ApiError {
     )
 }
 
+fn is_stored(view: &View, definition: &Definition) -> bool {
+    let stored = view.definition(definition.name(), Some(definition.version()));
+    stored.is_ok_and(|stored| stored.hash() == definition.hash())
+}
+
 /// How far back a rollback can go and still take the instances of the later versions with it.
 const MAX_ROLLBACK_VERSIONS: usize = 16;
 
 /// Turns a superseded definition into the next version of its machine, or into the latest if that
 /// is such a copy already. Any other definition is returned as it is.
 fn restored(view: &View, old: Arc<Definition>) -> Result<Arc<Definition>> {
-    let is_stored =
-        view.definition(old.name(), Some(old.version())).is_ok_and(|it| it.hash() == old.hash());
     let latest = match view.definition(old.name(), None) {
-        Ok(latest) if is_stored && latest.version() > old.version() => latest,
+        Ok(latest) if is_stored(view, &old) && latest.version() > old.version() => latest,
         Ok(_) | Err(_) => return Ok(old),
     };
     let mut copy: Map<String, Value> =
@@ -283,7 +298,7 @@ fn restored(view: &View, old: Arc<Definition>) -> Result<Arc<Definition>> {
         let sources = later.iter().filter(|_| is_unconverted).chain([&old]);
         copy.insert("migrate".into(), sources.map(|it| json!({ "from": it.version() })).collect());
         copy.insert("version".into(), version.into());
-        quorate_machine::parse(&json!(copy).to_string(), Format::Json).definition.ok_or_else(|| {
+        quorate_machine::parse(&json!(copy).to_string(), Format::Json).runnable.ok_or_else(|| {
             let detail = format!("{} cannot be restored as version {version}", old.name());
             ApiError::refused(detail, "set that version in its file, and run `quorate check`")
         })

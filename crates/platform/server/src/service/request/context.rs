@@ -142,9 +142,12 @@ impl Service {
 
     /// Requires an operator that this node knows without its cluster: a node certificate, or one in
     /// `access.operators`. An empty node may have lost its disk, and with it the roles that restrict
-    /// all other certificates.
-    pub(in crate::service) fn authorize_init(&self, context: &RequestContext) -> Result<()> {
-        if self.node.cluster_id().is_none()
+    /// all other certificates. One that waits for an upgrade has not read them.
+    pub(in crate::service) fn authorize_without_state(
+        &self,
+        context: &RequestContext,
+    ) -> Result<()> {
+        if (self.node.cluster_id().is_none() || self.node.upgrade_wait().is_some())
             && let Some(caller) = &context.caller
             && self.auth.is_in_table(caller)
         {
@@ -157,7 +160,7 @@ impl Service {
             });
             return Err(ApiError::forbidden(
                 format!(
-                    "a node without a cluster cannot know whether {} is an operator",
+                    "a node without a running cluster cannot know whether {} is an operator",
                     caller.name
                 ),
                 "use the certificate of a node, or a client certificate that `access.operators` lists",

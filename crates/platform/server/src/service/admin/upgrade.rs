@@ -1,0 +1,110 @@
+//! An operator's part in an upgrade to a new feature level (ADR 12), and the stored definitions that
+//! this release would refuse.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use quorate::internal::Wait;
+use quorate::{Index, ProposeError};
+use quorate_api::access::Role;
+use quorate_api::cluster::{BeginUpgrade, ClusterQuiesced, OutdatedVersion, UpgradeBegun};
+use quorate_api::problem::{ProblemCode, WasApplied};
+use quorate_machine::{Definition, Format, Hash};
+use tokio::sync::Mutex;
+
+use super::cluster::{api_id, node_id, status_timeout};
+use crate::error::{ApiError, Result};
+use crate::query;
+use crate::service::request::read::with_timeout;
+use crate::service::{RequestContext, Service};
+
+const CHECKPOINT_POLL_INTERVAL: Duration = Duration::from_millis(20);
+
+/// The first error of each version in use, by its hash. A check can take seconds, and never changes.
+pub(in crate::service) type Verdicts = Arc<Mutex<HashMap<Hash, Option<String>>>>;
+
+impl Service {
+    /// Holds back all writes and timers, and waits until the members have saved the last one.
+    pub(crate) async fn quiesce_cluster(
+        &self,
+        context: &RequestContext,
+    ) -> Result<ClusterQuiesced> {
+        self.authorize(context, Role::Operator)?;
+        let quiesce = async {
+            let index = self.node.quiesce(true).await?;
+            Ok(self.wait_for_checkpoints(index).await)
+        };
+        let interrupt = self.register_interrupt(context)?;
+        let done = interrupt.guard(with_timeout(context.timeout, quiesce)).await;
+        let done = done.map_err(|reason| reason.with_applied(WasApplied::Unknown))?;
+        Ok(done.unwrap_or(Err(ProposeError::TimedOut))?)
+    }
+
+    async fn wait_for_checkpoints(&self, index: Index) -> ClusterQuiesced {
+        loop {
+            let members = self.node.cluster_status(status_timeout(None)).await;
+            let mut statuses = members.iter().filter_map(|member| member.status.as_ref().ok());
+            if statuses.all(|status| status.snapshot_index >= index) {
+                let missing = members.iter().filter(|member| member.status.is_err());
+                let missing = missing.map(|member| api_id(member.node)).collect();
+                return ClusterQuiesced { index: index.0, missing };
+            }
+            tokio::time::sleep(CHECKPOINT_POLL_INTERVAL).await;
+        }
+    }
+
+    /// Lets the nodes that wait for an upgrade begin it, although it is not exact.
+    pub(crate) async fn begin_upgrade(
+        &self,
+        context: &RequestContext,
+        BeginUpgrade { without, replay }: BeginUpgrade,
+    ) -> Result<UpgradeBegun> {
+        self.authorize_without_state(context)?;
+        let without = without.into_iter().map(node_id).collect::<Result<_>>()?;
+        let was_waiting = self.node.upgrade_wait().is_some();
+        let begun = with_timeout(context.timeout, self.node.allow_upgrade(without, replay)).await;
+        begun
+            .ok_or(ProposeError::TimedOut)?
+            .map_err(|wait| ApiError::refused("the upgrade cannot begin yet", wait.to_string()))?;
+        Ok(UpgradeBegun { was_waiting })
+    }
+
+    /// The versions in use that `check` refuses, among the machines that the caller may monitor.
+    pub(super) async fn outdated_versions(
+        &self,
+        context: &RequestContext,
+    ) -> Result<Vec<OutdatedVersion>> {
+        let mut verdicts = Arc::clone(&self.verdicts).lock_owned().await;
+        let view = query::local_view(&self.node).await?;
+        // The lock admits one such query, which completes the cache even if the caller has gone.
+        let mut all = query::run(None, move || {
+            let mut known = std::mem::take(&mut *verdicts);
+            let mut outdated = Vec::new();
+            for definition in view.versions_in_use() {
+                let hash = definition.hash();
+                let verdict = known.remove(&hash).unwrap_or_else(|| first_error(&definition));
+                outdated.extend(verdict.clone().map(|error| OutdatedVersion {
+                    machine: definition.name().to_owned(),
+                    version: definition.version(),
+                    error,
+                }));
+                verdicts.insert(hash, verdict);
+            }
+            Ok(outdated)
+        })
+        .await?;
+        all.retain(|it| context.may_monitor(&it.machine));
+        Ok(all)
+    }
+}
+
+fn first_error(definition: &Definition) -> Option<String> {
+    let checked = quorate_machine::parse(definition.canonical_json(), Format::Json);
+    checked.errors.first().map(|error| format!("{}: {}", error.path, error.message))
+}
+
+/// The refusal of a node that has not opened its state. Clients try their other endpoints.
+pub(crate) fn not_upgraded(wait: &Wait) -> ApiError {
+    ApiError::new(ProblemCode::NotReady, "this node waits for an upgrade", wait.to_string())
+}

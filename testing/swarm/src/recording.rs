@@ -43,8 +43,10 @@ fn draw_logs() -> Vec<Vec<Entry>> {
         Cost::default()
     });
     let setups = (1..).map(|seed| (seed, Setup::draw(seed, Scope::of(seed))));
-    let run = |(seed, setup)| {
-        runner.run(seed, Setup { limits: Limits::default(), twin: None, ..setup }).unwrap();
+    let run = |(seed, mut setup): (u64, Setup)| {
+        setup.limits = Limits::default();
+        setup.twin = None;
+        runner.run(seed, setup).unwrap();
         LOG.take().into_iter().take(ENTRIES_PER_RUN).collect()
     };
     setups.filter(|(_, setup)| setup.scope != Scope::Large).take(RUNS).map(run).collect()

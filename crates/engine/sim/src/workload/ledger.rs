@@ -517,4 +517,4 @@ pub const SHARED: u32 = 0;
 /// The only feature level of the new release in a full-stop upgrade.
 pub(crate) const FULL_STOP_LEVEL: u16 = 3;
 /// The id of the list with the indexes of the entries that were applied at that level.
-pub(crate) const NEW_RULES: u32 = u32::MAX;
+pub(crate) const NEW_RULES: u32 = 1 << 31;

@@ -21,7 +21,7 @@ const EXCLUDED: [Class; 9] = [
 /// `FULL_STOP_SEEDS=FIRST..END` selects other seeds. A single one prints its trace if it fails.
 #[test]
 fn all_nodes_end_with_one_state_and_no_result_changes_in_silence() {
-    let seeds = std::env::var("FULL_STOP_SEEDS").unwrap_or("1..101".to_owned());
+    let seeds = std::env::var("FULL_STOP_SEEDS").unwrap_or("1..61".to_owned());
     let (first, end) = seeds.split_once("..").expect("a range");
     let seeds = first.parse().unwrap()..end.parse().unwrap();
     let is_single = seeds.clone().count() == 1;

@@ -9,7 +9,7 @@ use quorate_raft::baseline::Baseline;
 use quorate_raft::level::Level;
 use quorate_raft::types::NodeId;
 use quorate_raft::upgrade::{Consent, Standing, Upgrade, Wait};
-use quorate_wal::{DataDir, LogError, NodeRecord, Owner};
+use quorate_wal::{DataDir, Identity, LogError, NodeRecord, Owner};
 
 use super::{DiskState, STOPPED_PAUSE_US, SimNode};
 use crate::check::Violation;
@@ -37,10 +37,9 @@ pub struct Answers {
 }
 
 impl SimNode {
-    /// The baseline on this node's disk, if it has been upgraded.
+    /// The baseline that this node has stored, or may have stored before a crash.
     pub(crate) fn baseline(&self) -> Option<Baseline> {
-        let baseline = NodeRecord::read(&self.disk).ok()??.cluster?.baseline;
-        (baseline.level == NEW_LEVEL).then_some(baseline)
+        self.baseline
     }
 
     /// Why this node waits, and what an operator has allowed it.
@@ -57,11 +56,15 @@ impl SimNode {
         owner: Owner,
         fresh: u128,
     ) -> Result<bool, LogError> {
-        if !env.runs_new_release(self.node) || self.baseline().is_some() {
+        if !env.runs_new_release(self.node) {
             return Ok(false);
         }
         let dir = DataDir::open(self.disk.clone())?;
-        quorate_wal::Identity::open_or_create(&dir, owner, fresh)?;
+        let (identity, _) = Identity::open_or_create(&dir, owner, fresh)?;
+        self.baseline = Some(identity.cluster().baseline).filter(|it| it.level == NEW_LEVEL);
+        if self.baseline.is_some() {
+            return Ok(false);
+        }
         let upgrade = survey(&dir, owner, NEW_LEVEL, self.disk.state_storage())?;
         env.log_node(self.node, || format!("waits to upgrade with {:?}", upgrade.report));
         self.waiting = Some(Waiting { pid, upgrade, wait: None });
@@ -85,9 +88,10 @@ impl SimNode {
         baseline: Baseline,
     ) -> Result<(), Violation> {
         env.log_node(self.node, || format!("adopts {baseline:?}"));
-        let record = NodeRecord::read(&self.disk).ok().flatten().expect("it was surveyed");
-        let stored =
-            DataDir::open(self.disk.clone()).and_then(|dir| record.upgrade(&dir, baseline));
+        let stored = DataDir::open(self.disk.clone()).and_then(|dir| {
+            NodeRecord::open_or_create(&dir, self.node, 0)?.upgrade(&dir, baseline)
+        });
+        self.baseline = Some(baseline);
         // It may have to fetch the state, and then depends on the other disks.
         self.disk_state = DiskState::Repairing;
         if stored.is_err() || env.is_faulty() && env.delays.chance(100) {

@@ -19,6 +19,7 @@ use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use quorate_persist::transfer::ChunkJob;
+use quorate_raft::baseline::Baseline;
 use quorate_raft::raft::Raft;
 use quorate_raft::status::{Role, Status};
 use quorate_raft::types::{ClusterId, Index, NodeId};
@@ -64,6 +65,7 @@ pub struct SimNode {
     bootstrapping: Option<Bootstrapping>,
     /// The process, while it waits for a full-stop upgrade. Invariant: `None` if `running` is set.
     waiting: Option<full_stop::Waiting>,
+    baseline: Option<Baseline>,
     /// Whether the node has run Raft on its current disk.
     has_run: bool,
     clock: Clock,
@@ -149,6 +151,7 @@ impl SimNode {
             running: None,
             bootstrapping: None,
             waiting: None,
+            baseline: None,
             has_run: false,
             clock: Clock::new(clock_per_mille),
             monotonic: None,
@@ -219,6 +222,7 @@ impl SimNode {
         self.start_seen_by_peers = 0;
         self.copy = None;
         self.has_run = false;
+        self.baseline = None;
         env.checks.on_wipe(self.node);
         env.log_node(self.node, || "has its disk wiped".into());
     }

@@ -267,8 +267,9 @@ export class Dispatcher {
       return failure(execution, timeout);
     }
     if (error instanceof Release) return release(execution, error.delayMs);
-    if (execution.isInterrupted && !(error instanceof PermanentError)) {
-      // The worker has cut the attempt short, so another one can start immediately.
+    if (execution.isInterrupted) {
+      // The worker has cut the attempt short, so another one can start immediately. Even a
+      // permanent error may only be the handler's reaction.
       const retry = { delayMs: 0, cause: error };
       return failure(execution, new TaskError("outcome_unknown", "the worker was stopped", retry));
     }

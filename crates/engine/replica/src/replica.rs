@@ -664,7 +664,7 @@ impl Replica {
         };
         self.apply.on_dispatched(first, last, self.now.monotonic_us);
         self.snapshot_policy.on_dispatched(&entries);
-        self.quiescence.on_dispatched(&entries);
+        self.quiescence.on_dispatched(&entries, self.replay_end);
         self.metrics.batches_dispatched += 1;
         self.metrics.entries_dispatched += entries.len() as u64;
         let mut waiters = Vec::with_capacity(self.waiters.len().min(entries.len()));

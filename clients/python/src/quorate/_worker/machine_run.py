@@ -222,10 +222,9 @@ class MachineRun:
             return of_exception(lease, timeout)
         if isinstance(result, Release):
             return of_exception(lease, result)
-        is_cancelled = lease in self._cancelled
-        may_run_again = not is_cancelled and not isinstance(result, PermanentError)
-        if self._is_past_deadline and execution.is_held() and may_run_again:
-            # The worker has cut the attempt short, so another one can start immediately.
+        if self._is_past_deadline and execution.is_held() and lease not in self._cancelled:
+            # The worker has cut the attempt short, so another one can start immediately. Even a
+            # permanent error may only be the handler's reaction.
             unknown = TaskError("outcome_unknown", "the worker was stopped", delay=0)
             unknown.__cause__ = result
             return of_exception(lease, unknown)

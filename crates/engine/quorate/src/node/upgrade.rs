@@ -2,7 +2,7 @@
 //! with [one level](StateMachine::has_one_level) needs.
 
 use quorate_raft::types::{Index, NodeId};
-use quorate_raft::upgrade::Wait;
+use quorate_raft::upgrade::{Consent, Wait};
 use quorate_replica::error::ProposeError;
 use quorate_replica::request::CommandEnvelope;
 use quorate_replica::state_machine::StateMachine;
@@ -39,7 +39,11 @@ impl<S: StateMachine> Node<S> {
         let first_round = pending.borrow().as_ref().map_or(0, |pending| pending.rounds);
         let is_stuck = |it: &PendingUpgrade| it.rounds > first_round && it.wait != Wait::Proposer;
         let settled = pending.wait_for(|pending| pending.as_ref().is_none_or(is_stuck));
-        drop(self.inner.stop.run_until_cancelled(settled).await);
+        tokio::select! {
+            _ = settled => {}
+            // Only the upgrade itself can fail, and the node then reports why.
+            stopped = self.stopped() => if stopped.is_err() { return Ok(()) },
+        }
         self.upgrade_wait().map_or(Ok(()), Err)
     }
 
@@ -47,16 +51,17 @@ impl<S: StateMachine> Node<S> {
     ///
     /// # Errors
     ///
-    /// Returns what the node still waits for.
+    /// Returns what the node still waits for, and then allows nothing.
     pub async fn allow_upgrade(&self, without: Vec<NodeId>, replay: bool) -> Result<(), Wait> {
+        self.set_consent(Consent { without: without.into_iter().collect(), replay });
+        self.upgrade_begun().await.inspect_err(|_| self.set_consent(Consent::default()))
+    }
+
+    fn set_consent(&self, consent: Consent) {
         self.inner.upgrade.send_modify(|pending| {
-            if let Some(PendingUpgrade { upgrade, .. }) = pending {
-                let (_, membership) = &upgrade.membership;
-                let voters = without.into_iter().filter(|node| membership.is_voter(*node));
-                upgrade.consent.without.extend(voters);
-                upgrade.consent.replay |= replay;
+            if let Some(pending) = pending {
+                pending.upgrade.consent = consent;
             }
         });
-        self.upgrade_begun().await
     }
 }

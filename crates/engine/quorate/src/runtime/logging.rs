@@ -113,7 +113,7 @@ pub(super) fn log_event(status: &Status, event: &RaftEvent) {
         ),
         RaftEvent::SnapshotLost { base } => error!(
             node, term, %base,
-            "snapshot is missing or damaged; fetching one from a peer (this node cannot lead until then); without a peer, restore a backup"
+            "no usable snapshot, after damage or an upgrade; fetching one from a peer (this node cannot lead until then); without a peer, restore a backup"
         ),
         RaftEvent::CommitInferred { last, by } => {
             info!(node, term, %last, peer = by.get(), "advanced commit index from a peer's lost snapshot");

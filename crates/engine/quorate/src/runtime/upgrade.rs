@@ -58,7 +58,10 @@ impl<S: StateMachine> Assembled<S> {
             unreachable!("only outdated data is upgraded")
         };
         let (level, checkpoint) = (baseline.level.machine, baseline.checkpoint.0);
-        tracing::info!(level, checkpoint, "upgrading to a new feature level");
+        // A restored directory comes here too.
+        if baseline.checkpoint_level != baseline.level {
+            tracing::info!(level, checkpoint, "upgrading to a new feature level");
+        }
         if let Some(entries) = baseline.replayed() {
             let (first, last) = (entries.start().0, entries.end().0);
             tracing::warn!(

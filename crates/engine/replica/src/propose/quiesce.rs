@@ -1,10 +1,11 @@
 //! Keeps the log free of commands before a full-stop upgrade, so that all nodes stop at one
 //! checkpoint (ADR 12).
 //!
-//! A node holds commands back while the last one that it has applied since its start asks for that.
+//! A node holds commands back while the last one that it has received since its start asks for that.
 //! The hold thus survives a change of leader, and ends everywhere once any leader appends a command.
 
 use quorate_raft::entry::{Entry, Payload};
+use quorate_raft::types::Index;
 
 use crate::replica::Replica;
 use crate::request::CommandKind;
@@ -17,10 +18,12 @@ pub(crate) struct Quiescence {
 }
 
 impl Quiescence {
-    pub(crate) fn on_dispatched(&mut self, entries: &[Entry]) {
+    /// `replay_end` is the last index that the log had at the start.
+    pub(crate) fn on_dispatched(&mut self, entries: &[Entry], replay_end: Index) {
         for entry in entries.iter().rev() {
             if let Payload::Command(command) = &entry.payload {
-                self.is_applied = is_quiesce(command) && command.ends_with(&[1]);
+                self.is_applied =
+                    entry.id.index > replay_end && is_quiesce(command) && command.ends_with(&[1]);
                 return;
             }
         }

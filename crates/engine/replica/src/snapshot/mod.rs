@@ -18,6 +18,7 @@ use quorate_raft::types::{EntryId, Index, NodeId};
 
 use crate::effect::Effect;
 use crate::input::Chunk;
+use crate::propose::quiesce::Quiescence;
 use crate::replica::Replica;
 use crate::snapshot::transfer::ChunkRequest;
 use crate::wire::PeerMessage;
@@ -204,6 +205,8 @@ impl Replica {
             "the newest snapshot is the one that was installed"
         );
         self.fetcher.fetch = None;
+        // The snapshot may contain the end of a hold.
+        self.quiescence = Quiescence::default();
         self.effects.push(Effect::Restore { last: self.raft.snapshot() });
     }
 

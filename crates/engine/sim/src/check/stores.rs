@@ -14,10 +14,13 @@ const PAGE_BYTES: usize = 1_000;
 
 /// What the first node to read its whole store has found, for each maintenance entry.
 #[derive(Debug, Default)]
-pub(crate) struct StoreContents(BTreeMap<Index, (NodeId, Vec<KeyValue>)>);
+pub(crate) struct StoreContents(BTreeMap<Moment, (NodeId, Vec<KeyValue>)>);
+
+/// The level of a node's baseline, and an index. Both releases of a full-stop upgrade may apply an entry.
+pub(crate) type Moment = (u16, Index);
 
 impl StoreContents {
-    /// Compares a node's checkpoint at `index` with the first one. Returns whether there was one to
+    /// Compares a node's checkpoint at `moment` with the first one. Returns whether there was one to
     /// compare it with, or `None` if the checkpoint cannot be read.
     ///
     /// # Errors
@@ -25,12 +28,12 @@ impl StoreContents {
     pub(crate) fn on_pinned(
         &mut self,
         node: NodeId,
-        index: Index,
+        moment: Moment,
         pinned: &dyn Pinned,
     ) -> Result<Option<bool>, Violation> {
         let Ok(found) = read_all(pinned) else { return Ok(None) };
-        let Some((first, expected)) = self.0.get(&index) else {
-            self.0.insert(index, (node, found));
+        let Some((first, expected)) = self.0.get(&moment) else {
+            self.0.insert(moment, (node, found));
             return Ok(Some(false));
         };
         if found == *expected {
@@ -42,22 +45,22 @@ impl StoreContents {
                 format!("{} = {}", key.escape_ascii(), value.escape_ascii())
             })
         });
-        let what = format!("at {index}, {node} has {found} where {first} has {expected}");
+        let what = format!("at {moment:?}, {node} has {found} where {first} has {expected}");
         Err(Violation::safety("stores are equal at a maintenance entry", what))
     }
 
     /// Answers the scan of a node that repairs its store.
     ///
     /// # Errors
-    /// If no peer has read its store at `index` yet.
+    /// If no peer has read its store at `moment` yet.
     pub(crate) fn scan_peer(
         &self,
         node: NodeId,
-        index: Index,
+        moment: Moment,
         from: &[u8],
         to: &[u8],
     ) -> io::Result<Vec<KeyValue>> {
-        let contents = self.0.get(&index).filter(|(first, _)| *first != node);
+        let contents = self.0.get(&moment).filter(|(first, _)| *first != node);
         let (_, entries) = contents.ok_or(io::ErrorKind::NotFound)?;
         Ok(entries
             .iter()

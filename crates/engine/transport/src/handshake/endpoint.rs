@@ -216,7 +216,13 @@ impl Endpoint {
         };
         let rejection =
             HandshakeRejection { code: RejectionCode::OtherBaseline, text, known_start: None };
-        Err((rejection, format!("this node has {own:?}, the peer {theirs:?}")))
+        Err((
+            rejection,
+            format!(
+                "this node has continued from index {}, the peer from {}",
+                own.checkpoint.0, theirs.checkpoint.0
+            ),
+        ))
     }
 }
 

@@ -110,9 +110,7 @@ impl SnapshotSelection {
             return Ok(selection);
         }
         if base.index > Index(0) {
-            let what = if base == baseline.last_command {
-                "an upgrade has chosen the state of another node"
-            } else if has_checkpoints {
+            let what = if has_checkpoints {
                 "the state machine's storage is missing or damaged, or belongs to another log"
             } else {
                 "the snapshot of the earlier entries is missing or damaged"
@@ -121,7 +119,14 @@ impl SnapshotSelection {
             if !allow_damage {
                 return Err(LogError::corrupt(SNAPSHOT_DIR, 0, reason)); // Rule R6 in docs/internals/log-format.md.
             }
-            selection.warnings.push(Warning { file: SNAPSHOT_DIR.to_owned(), offset: 0, reason });
+            // It is no damage if an upgrade has chosen the state of another node.
+            if base != baseline.last_command {
+                selection.warnings.push(Warning {
+                    file: SNAPSHOT_DIR.to_owned(),
+                    offset: 0,
+                    reason,
+                });
+            }
             selection.lost = Some(covered);
         }
         Ok(selection)

@@ -351,7 +351,7 @@ pub struct ClusterResumed {
 pub struct ClusterQuiesced {
     /// The log index of the last command. The checkpoints cover it.
     pub index: u64,
-    /// The members that do not respond. They fetch the state when they return.
+    /// The members that do not respond, or whose disks are full. They may have to fetch the state.
     pub missing: Vec<NodeId>,
 }
 

@@ -14,7 +14,7 @@ pub(super) async fn begin(args: &DevArgs, cluster: &Cluster) -> Result<(), CliEr
         if let Ok(begun) = client.begin_upgrade(&request).await {
             if begun.was_waiting {
                 note(
-                    "upgraded the data of an earlier release, and applied the end of its log again if it was killed",
+                    "upgraded the data of an earlier release; results after its last checkpoint may differ",
                 );
             }
             return Ok(());

@@ -222,9 +222,12 @@ impl TaskError {
     }
 
     /// The error of a handler that a stopping worker has cancelled. Its work may have been done, and
-    /// another worker can start it immediately.
+    /// another worker can start it immediately. Even a permanent error may only be its reaction.
     pub(super) fn after_stop(self) -> TaskError {
-        let Kind::Failure { error, permanent: false } = self.kind else { return self };
+        let error = match self.kind {
+            Kind::Failure { error, .. } if error.code != error_code::OUTPUT_INVALID => error,
+            Kind::Failure { .. } | Kind::Release => return self,
+        };
         TaskError::unexpected(error_code::OUTCOME_UNKNOWN, "the worker was stopped")
             .stack(error.stack.unwrap_or_default())
             .delay(Duration::ZERO)

@@ -21,9 +21,7 @@ use crate::error::{ApiError, Result};
 use crate::http::request::single_header;
 use crate::net::connection::{Access, Connection};
 use crate::net::quota::{ClientId, Permit};
-use crate::service::{
-    RequestContext, Service, WriteMetadata, not_upgraded, parse_actor, parse_request_id,
-};
+use crate::service::{RequestContext, Service, WriteMetadata, parse_actor, parse_request_id};
 
 /// The request counts against its client's quota until the permit is dropped.
 pub(super) async fn build(
@@ -34,10 +32,8 @@ pub(super) async fn build(
 ) -> Result<(RequestContext, Option<Permit>)> {
     check_cluster(service, &head.headers)?;
     check_cluster_name(service, &head.headers)?;
-    if !route.needs_no_state
-        && let Some(wait) = service.node.upgrade_wait()
-    {
-        return Err(not_upgraded(&wait));
+    if !route.needs_no_state {
+        service.check_upgrade(!route.is_read && !route.path.starts_with("/v1/cluster/"))?;
     }
     let caller =
         if route.is_public { None } else { authenticate(service, &connection, head).await? };

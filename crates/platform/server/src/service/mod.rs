@@ -30,7 +30,6 @@ use quorate_machine::{Principals, Registry};
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
-pub(crate) use self::admin::upgrade::not_upgraded;
 use self::admin::{metadata, monitoring, test_clock, watermark};
 pub(crate) use self::feed::WatchItem;
 pub(crate) use self::instances::batch::BatchLine;

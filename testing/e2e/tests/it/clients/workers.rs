@@ -631,7 +631,8 @@ fn a_stopping_worker_finishes_or_releases_its_tasks(clients: &[&'static str]) {
     with_queues(clients, LONG_LEASE, |queue, node| {
         queue.create_scripted("0", &json!([[{ "do": "hold" }]]));
         queue.create_scripted("1", &json!([[{ "do": "hold" }]]));
-        queue.create_scripted("2", &json!([[{ "do": "hold" }, { "do": "raise" }]]));
+        let give_up = json!({ "do": "fail_permanently", "code": "aborted" });
+        queue.create_scripted("2", &json!([[{ "do": "hold" }, give_up]]));
         let worker = queue.work(&json!({ "concurrency": 2 }));
         queue.client.wait_event("started", "0");
         queue.client.wait_event("started", "1");

@@ -117,7 +117,7 @@ async fn a_quiesced_cluster_has_one_checkpoint_and_holds_writes_back() {
     for ends_by_restart in [false, true] {
         let index = run(&cluster, "cluster quiesce")["index"].as_u64();
         let write = cluster.cli(&["create", "lifecycle/held", "--timeout=1s"]).unwrap();
-        assert!(!write.status.success(), "{write:?}");
+        assert!(String::from_utf8_lossy(&write.stderr).contains("cluster resume"), "{write:?}");
         for member in run(&cluster, "cluster status")["members"].as_array().unwrap() {
             assert!(member["snapshot"].as_u64() >= index && member["upgrade"].is_string());
             assert_eq!(member["snapshot"], member["last"]);

@@ -29,7 +29,8 @@ impl Process {
         let node = self.pid.node;
         env.log(node, || format!("carries out {maintenance:?} at {index}"));
         let pinned = self.storage().pin().expect("an opened store can be pinned");
-        match env.checks.stores.on_pinned(node, index, &*pinned)? {
+        let moment = (self.cluster().baseline.level.machine, index);
+        match env.checks.stores.on_pinned(node, moment, &*pinned)? {
             Some(true) => env.count("maintenance: stores compared"),
             None if self.disk.store_damage().is_none() => env.count(abstention::STORE_UNREADABLE),
             Some(false) | None => {}
@@ -42,7 +43,7 @@ impl Process {
         if maintenance != Maintenance::Compact
             && self.storage().is_damaged()
             && pinned
-                .repair(&mut |from, to| env.checks.stores.scan_peer(node, index, from, to))
+                .repair(&mut |from, to| env.checks.stores.scan_peer(node, moment, from, to))
                 .is_ok()
         {
             env.count("maintenance: store repaired");

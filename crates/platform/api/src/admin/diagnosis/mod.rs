@@ -553,9 +553,9 @@ pub fn of_member(member: &Member) -> Vec<Finding> {
             member.snapshot_lost,
             FindingCode::Damaged,
             format!(
-                "the snapshot of node {id} is corrupt: it cannot become leader until a peer has sent it one"
+                "node {id} has no usable snapshot: it cannot become leader until a peer has sent it one"
             ),
-            "keep the other nodes running until the repair is done, and check the disk",
+            "keep the other nodes running until then. That is normal after an upgrade; otherwise check the disk",
         ),
         (
             member.store_damaged,
@@ -768,7 +768,7 @@ fn log_time(offset_ms: i64) -> Option<Finding> {
     })
 }
 
-const REJECTED_ACTION: &str = "the network is fine. Check the logs of both nodes, and compare their certificates, cluster settings and data directories";
+const REJECTED_ACTION: &str = "the network is fine. Check the logs of both nodes, and compare their releases, certificates, cluster settings and data directories";
 
 /// A certificate is reported if it expires within this many seconds: 14 days, as in
 /// `deploy/alerts.yml`.

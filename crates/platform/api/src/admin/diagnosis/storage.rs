@@ -95,7 +95,7 @@ fn backup(status: &BackupStatus) -> Option<Finding> {
             "the leader keeps trying, and replaces damaged objects by itself. If it cannot reach the store, check backup.url, the credentials and the network. After a fork, stop the copy, and choose a new backup.url",
         ),
         None if status.has_gap => (
-            "the backup has a gap, because the nodes have skipped an entry, or could not keep their log until it was uploaded"
+            "the backup has a gap, because the nodes were upgraded, have skipped an entry, or could not keep their log until it was uploaded"
                 .to_owned(),
             "wait for the new base backup that is being uploaded; `quorate backup list` shows what can be restored",
         ),

@@ -15,7 +15,7 @@ pub(super) async fn quiesce(context: &mut Context) -> Result<Exit, CliError> {
         context.output.value(&quiesced)?;
     }
     for node in &quiesced.missing {
-        warn(&format!("node {node} did not respond, so it may lack the checkpoint"));
+        warn(&format!("node {node} is down or has a full disk, so it may lack the checkpoint"));
     }
     note("stop all nodes and start them with the new release, or run `quorate cluster resume`");
     Ok(Exit::Ok)

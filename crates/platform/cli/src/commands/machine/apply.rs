@@ -85,8 +85,11 @@ pub(crate) async fn run(context: &mut Context, args: ApplyArgs) -> Result<Exit, 
 
 /// Whether the cluster has this very definition. It then accepts it again, whatever `check` finds.
 async fn is_stored(context: &Context, source: &DefinitionFile) -> bool {
-    source.checked.runnable.is_some()
-        && context.client.apply_all([source.text.clone()]).dry_run().await.is_ok()
+    if source.checked.runnable.is_none() {
+        return false;
+    }
+    let plan = context.client.apply_all([source.text.clone()]).dry_run().await;
+    plan.is_ok_and(|plan| !plan.machines.iter().any(|it| it.result.adds_version()))
 }
 
 fn has_warnings(Deployment { machines, breaks, warnings, .. }: &Deployment) -> bool {

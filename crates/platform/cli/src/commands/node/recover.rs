@@ -12,8 +12,9 @@ use quorate::ClusterId;
 use quorate::recovery::{DataLoss, NodeData, Recovered, Survey, Survivor};
 use quorate_api::diagnosis::MIN_LOG_TIME_OFFSET_MS;
 use quorate_api::status_codes::Exit;
-use quorate_machine::Command;
+use quorate_machine::{Command, MAX_FEATURE_LEVEL};
 use quorate_server::verify_store;
+use quorate_wal::{NodeRecord, RealDisk};
 use serde::Serialize;
 
 use crate::error::CliError;
@@ -90,11 +91,16 @@ struct RecoveredJson {
 }
 
 pub(crate) fn run(output: &mut Output, args: &RecoverArgs) -> Result<Exit, CliError> {
-    let survey = Survey::open_verified(&args.dirs, quorate_machine::MAX_FEATURE_LEVEL, |state| {
+    let survey = Survey::open_verified(&args.dirs, MAX_FEATURE_LEVEL, |state| {
         // A store that is missing shows in the table anyway.
         let verified = verify_store(state).map(drop);
         verified.inspect_err(|error| warn(&format!("{}: {error}", state.display())))
     });
+    if args.dirs.iter().any(|dir| is_of_earlier_level(dir)) {
+        warn(
+            "this release may apply the entries of an earlier one with other results; to avoid that, recover and start the cluster with that release, and then upgrade by the guide",
+        );
+    }
     let Some(into) = &args.into else { return print_survey(output, &survey, &args.dirs) };
     let named = args.abandon.as_deref().unwrap_or_default();
     let abandon = named.parse::<ClusterId>().map_err(|_| {
@@ -116,6 +122,12 @@ pub(crate) fn run(output: &mut Output, args: &RecoverArgs) -> Result<Exit, CliEr
         &recovered,
         "The old directories keep their data, but nodes now refuse to start on them.",
     )
+}
+
+fn is_of_earlier_level(dir: &Path) -> bool {
+    let record = RealDisk::read_only(dir).and_then(|disk| NodeRecord::read(&disk));
+    let cluster = record.ok().flatten().and_then(|record| record.cluster);
+    cluster.is_some_and(|it| it.baseline.level.machine < MAX_FEATURE_LEVEL)
 }
 
 /// How far the old cluster's log time was ahead of this host's clock, if enough to report.

@@ -108,7 +108,7 @@ impl Archive {
             if plan.last.is_some() && plan.base.meta(base)?.level.machine < MAX_FEATURE_LEVEL {
                 warnings.push(format!(
                     "an earlier release has applied the entries {} to {index}, and this one may apply them with \
-                     other results; to avoid that, restore with the earlier release, and then upgrade",
+                     other results; to avoid that, restore and start it with the earlier release, and then upgrade by the guide",
                     base.link.index + 1
                 ));
             }

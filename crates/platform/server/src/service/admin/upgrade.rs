@@ -5,7 +5,6 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use quorate::internal::Wait;
 use quorate::{Index, ProposeError};
 use quorate_api::access::Role;
 use quorate_api::cluster::{BeginUpgrade, ClusterQuiesced, OutdatedVersion, UpgradeBegun};
@@ -33,25 +32,45 @@ impl Service {
         self.authorize(context, Role::Operator)?;
         let quiesce = async {
             let index = self.node.quiesce(true).await?;
+            tracing::warn!(index = index.0, "the cluster is quiesced, and accepts no writes");
             Ok(self.wait_for_checkpoints(index).await)
         };
         let interrupt = self.register_interrupt(context)?;
         let done = interrupt.guard(with_timeout(context.timeout, quiesce)).await;
         let done = done.map_err(|reason| reason.with_applied(WasApplied::Unknown))?;
-        Ok(done.unwrap_or(Err(ProposeError::TimedOut))?)
+        done.unwrap_or_else(|| {
+            let detail =
+                "not all nodes have saved the checkpoint in time, but writes may be held back";
+            let hint = "repeat the request, or run `quorate cluster resume`";
+            Err(ApiError::new(ProblemCode::TimedOut, detail, hint)
+                .with_applied(WasApplied::Unknown))
+        })
     }
 
     async fn wait_for_checkpoints(&self, index: Index) -> ClusterQuiesced {
         loop {
             let members = self.node.cluster_status(status_timeout(None)).await;
-            let mut statuses = members.iter().filter_map(|member| member.status.as_ref().ok());
-            if statuses.all(|status| status.snapshot_index >= index) {
-                let missing = members.iter().filter(|member| member.status.is_err());
-                let missing = missing.map(|member| api_id(member.node)).collect();
+            let (able, missing): (Vec<_>, Vec<_>) =
+                members.iter().partition(|it| it.status.as_ref().is_ok_and(|it| !it.disk_full));
+            if able.iter().flat_map(|it| &it.status).all(|it| it.snapshot_index >= index) {
+                let missing = missing.iter().map(|member| api_id(member.node)).collect();
                 return ClusterQuiesced { index: index.0, missing };
             }
             tokio::time::sleep(CHECKPOINT_POLL_INTERVAL).await;
         }
+    }
+
+    /// Refuses a request while this node waits for an upgrade, and a write while it is quiesced. Clients
+    /// retry, also on their other endpoints.
+    pub(crate) fn check_upgrade(&self, is_write: bool) -> Result<()> {
+        let (detail, hint) = if let Some(wait) = self.node.upgrade_wait() {
+            ("this node waits for an upgrade", Some(wait.to_string()))
+        } else if is_write {
+            ("writes wait for an upgrade", self.node.inspect(|status| status.upgrade.clone()))
+        } else {
+            return Ok(());
+        };
+        hint.map_or(Ok(()), |hint| Err(ApiError::new(ProblemCode::NotReady, detail, hint)))
     }
 
     /// Lets the nodes that wait for an upgrade begin it, although it is not exact.
@@ -64,9 +83,12 @@ impl Service {
         let without = without.into_iter().map(node_id).collect::<Result<_>>()?;
         let was_waiting = self.node.upgrade_wait().is_some();
         let begun = with_timeout(context.timeout, self.node.allow_upgrade(without, replay)).await;
-        begun
-            .ok_or(ProposeError::TimedOut)?
-            .map_err(|wait| ApiError::refused("the upgrade cannot begin yet", wait.to_string()))?;
+        begun.ok_or(ProposeError::TimedOut)?.map_err(|wait| {
+            ApiError::refused(
+                "the upgrade has not begun; a request must allow all that it needs",
+                wait.to_string(),
+            )
+        })?;
         Ok(UpgradeBegun { was_waiting })
     }
 
@@ -102,9 +124,4 @@ impl Service {
 fn first_error(definition: &Definition) -> Option<String> {
     let checked = quorate_machine::parse(definition.canonical_json(), Format::Json);
     checked.errors.first().map(|error| format!("{}: {}", error.path, error.message))
-}
-
-/// The refusal of a node that has not opened its state. Clients try their other endpoints.
-pub(crate) fn not_upgraded(wait: &Wait) -> ApiError {
-    ApiError::new(ProblemCode::NotReady, "this node waits for an upgrade", wait.to_string())
 }

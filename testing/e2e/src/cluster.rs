@@ -243,6 +243,12 @@ impl Cluster {
         self.start_node(node)
     }
 
+    /// Starts a stopped node with [`ClusterOptions::binary`] again.
+    pub fn downgrade(&mut self, node: usize) -> Result<()> {
+        self.upgraded.remove(&node);
+        self.start_node(node)
+    }
+
     /// Kills a node with SIGKILL.
     pub fn kill(&mut self, node: usize) -> Result<()> {
         let mut child = self.processes[node]

@@ -33,7 +33,7 @@ pub(super) async fn build(
     check_cluster(service, &head.headers)?;
     check_cluster_name(service, &head.headers)?;
     if !route.needs_no_state {
-        service.check_upgrade(!route.is_read && !route.path.starts_with("/v1/cluster/"))?;
+        service.check_upgraded()?;
     }
     let caller =
         if route.is_public { None } else { authenticate(service, &connection, head).await? };
@@ -54,6 +54,9 @@ pub(super) async fn build(
     }
     if !route.is_read {
         context.write = write_metadata(&head.headers)?;
+        if !route.is_public && !route.path.starts_with("/v1/cluster/") {
+            service.check_not_quiesced()?;
+        }
     }
     Ok((context, permit))
 }

@@ -93,6 +93,10 @@ async fn each_operation_admits_exactly_the_roles_that_it_declares() {
                 );
             }
         }
+        if id == "quiesce_cluster" {
+            cluster.node().quiesce(false).await.unwrap();
+            cluster.node().wait(|status| status.upgrade.is_none()).await.unwrap();
+        }
     }
 }
 

@@ -35,7 +35,7 @@ async fn a_stored_definition_is_never_judged_again() {
     let (_, list) = cluster.get("/v1/cluster/findings").await;
     let outdated =
         list["findings"].as_array().unwrap().iter().find(|it| it["code"] == "version_outdated");
-    assert!(outdated.unwrap()["detail"].as_str().unwrap().contains("Moon/Base"), "{list}");
+    assert!(outdated.unwrap()["message"].as_str().unwrap().contains("Moon/Base"), "{list}");
 
     let second = REFUSED.replace("version = 1", "version = 2");
     assert_eq!(
@@ -52,7 +52,7 @@ async fn a_stored_definition_is_never_judged_again() {
 /// Leaves one instance that is only in the log, in a directory that claims to have this level.
 async fn killed_at_level(directory: &Path, machine: u16) {
     let server = Server::open(directory).await.unwrap();
-    server.client().create("lifecycle", "a").await.unwrap();
+    server.client().create("lifecycle", json!({})).await.unwrap();
     server.node().shutdown_now().await.unwrap();
     server.shutdown().await;
     let dir = DataDir::open(RealDisk::open(directory).unwrap()).unwrap();

@@ -76,19 +76,6 @@ fn responses(cluster: &Cluster) -> Value {
     QUERIES.iter().map(|query| (*query, run(cluster, query))).collect()
 }
 
-/// Restarts one node after the other under load, and calls `after` once each has started.
-async fn roll(cluster: &mut Cluster, nodes: usize, after: impl Fn(&mut Cluster, usize)) {
-    let load = Load::start(cluster).await;
-    for node in 0..nodes {
-        cluster.stop(node).unwrap();
-        cluster.upgrade(node).unwrap();
-        after(cluster, node);
-        load.progress().await;
-    }
-    assert_eq!(load.failures(), 0, "requests failed after all retries");
-    load.verify(cluster).await;
-}
-
 /// Stops all nodes, and starts them with the binary under test.
 fn restart_all(cluster: &mut Cluster) {
     (0..cluster.size()).for_each(|node| cluster.stop(node).unwrap());
@@ -101,12 +88,17 @@ async fn a_rolling_restart_fails_no_request_and_keeps_pending_work() {
     let mut cluster = Cluster::start(3).unwrap();
     start_work(&cluster, tempfile::tempdir().unwrap().path());
     let before = responses(&cluster);
-    roll(&mut cluster, 3, |cluster, node| {
+    let load = Load::start(&cluster).await;
+    for node in 0..cluster.size() {
+        cluster.stop(node).unwrap();
+        cluster.start_node(node).unwrap();
         cluster.wait_ready(node).unwrap();
-        run(cluster, &format!("cluster transfer {}", node + 1));
-        assert_eq!(differences(&responses(cluster), &before, ""), Vec::<String>::new());
-    })
-    .await;
+        run(&cluster, &format!("cluster transfer {}", node + 1));
+        assert_eq!(differences(&responses(&cluster), &before, ""), Vec::<String>::new());
+        load.progress().await;
+    }
+    assert_eq!(load.failures(), 0, "requests failed after all retries");
+    load.verify(&cluster).await;
     finish_work(&cluster);
 }
 
@@ -141,11 +133,18 @@ async fn a_rolling_upgrade_from_the_last_release_stalls_and_a_full_stop_complete
         Cluster::start_with(ClusterOptions { binary, ..ClusterOptions::default() }).unwrap();
     start_work(&cluster, tempfile::tempdir().unwrap().path());
     let before = responses(&cluster);
-    roll(&mut cluster, 1, |cluster, node| {
-        cluster.wait_log(node, "cannot share a cluster with the one on node 2,3").unwrap();
-        assert!(!http::is_ok(cluster.api(node), "/readyz"));
-    })
-    .await;
+    let load = Load::start(&cluster).await;
+    cluster.stop(0).unwrap();
+    cluster.upgrade(0).unwrap();
+    cluster.wait_log(0, "cannot share a cluster with the one on node 2,3").unwrap();
+    assert!(!http::is_ok(cluster.api(0), "/readyz"));
+    load.progress().await;
+    cluster.stop(0).unwrap();
+    cluster.downgrade(0).unwrap();
+    cluster.wait_ready(0).unwrap();
+    assert_eq!(load.failures(), 0, "requests failed after all retries");
+    load.verify(&cluster).await;
+
     restart_all(&mut cluster);
     assert_eq!(differences(&responses(&cluster), &before, ""), Vec::<String>::new());
     finish_work(&cluster);

@@ -84,6 +84,10 @@ fn call_with_good_input(node: &Node<Words>, is_running: bool) {
     check!(node.raise_feature_level(2));
     check!(node.backup());
     check!(node.verify_storage());
+    check!(node.quiesce(false));
+    assert_eq!(node.upgrade_wait(), None);
+    assert_eq!(block_on(node.upgrade_begun()), Ok(()));
+    assert_eq!(block_on(node.allow_upgrade(Vec::new(), true)), Ok(()));
     check!(node.confirm_time(SystemTime::now()));
     check!(node.transfer_leadership_to(node.id()));
     check!(async {

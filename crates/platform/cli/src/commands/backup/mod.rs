@@ -8,7 +8,6 @@ mod progress;
 use std::path::{Path, PathBuf};
 
 use quorate_api::status_codes::Exit;
-use quorate_machine::MAX_FEATURE_LEVEL;
 use quorate_server::RestorePoint;
 
 use self::create::{create, stream};
@@ -109,7 +108,6 @@ async fn restore(
     };
     let mut options = quorate::recovery::RestoreOptions::default();
     options.node = id.map(checked).transpose()?;
-    options.max_feature_level = MAX_FEATURE_LEVEL;
     options.reset_time = reset_time;
     let restored = archive::restore(source, to, branch, data_dir, options).await?;
     match (time_ahead(&restored), reset_time) {

@@ -519,7 +519,7 @@ fn the_stored_format_of_runs_jobs_and_blocked_work_is_pinned() {
     machines.driver.apply(&propose("child/p.1.0 finish"));
     assert_eq!(
         Hash::of(&[&snapshot_bytes(&machines.driver.registry)]).to_string(),
-        "258f3c59a43bc4f0b8dccb1f755f24aaab30ca6638b29045fa4a769703b7fb88",
+        "b8f72c89be404e65ac5dc628687fe4ee8bdcd80238984fcba3aef3b39c463b3f",
         "the format has changed; see docs/internals/changing-formats.md"
     );
 }

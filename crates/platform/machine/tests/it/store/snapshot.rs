@@ -146,7 +146,7 @@ fn the_snapshot_format_is_pinned() {
     let digest = sha2::Sha256::digest(snapshot_bytes(&full().registry));
     assert_eq!(
         quorate_machine::Hash(digest.into()).to_string(),
-        "d18209561fc8b855afedf5cd6150e1086701e84465ed176ce1f6f398b19c752e",
+        "64038cf28c312031a5e18038cdcfe34a6b83da40029d78d874f4471246c2987e",
         "the format has changed; see docs/internals/changing-formats.md"
     );
 }

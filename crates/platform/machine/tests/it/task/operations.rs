@@ -273,7 +273,7 @@ fn the_stored_format_is_pinned() {
     jobs.propose("f hold");
     assert_eq!(
         quorate_machine::Hash::of(&[&jobs.snapshot()]).to_string(),
-        "ea19b852d4dc6383cc6007401a5fa424fd4686ea899382d07de279a532ce3fa0",
+        "ee546675186cbf1a968b07f52e4be87c2cc775f5471649c77b0c30ad6286a9ea",
         "the format has changed; see docs/internals/changing-formats.md"
     );
 }

@@ -72,8 +72,9 @@ impl Archive {
         &self,
         point: RestorePoint,
         into: impl Into<PathBuf>,
-        options: RestoreOptions,
+        mut options: RestoreOptions,
     ) -> Result<Restored> {
+        options.max_feature_level = MAX_FEATURE_LEVEL;
         let into = into.into();
         self.restore_with(point, move |contents, last, commands| {
             // The pause comes first, so that a purge fires no overdue timer.

@@ -38,8 +38,13 @@ impl Service {
         let members = self.node.cluster_status(status_timeout(None)).await;
         let was_quiesced = members.iter().flat_map(|it| &it.status).any(|it| it.upgrade.is_some());
         if was_quiesced {
-            let resumed = with_timeout(context.timeout, self.node.quiesce(false)).await;
-            resumed.unwrap_or(Err(ProposeError::TimedOut))?;
+            let resume = async {
+                self.node.quiesce(false).await?;
+                // The caller's next write must not meet this node's earlier status.
+                drop(self.node.wait(|status| status.upgrade.is_none()).await);
+                Ok(())
+            };
+            with_timeout(context.timeout, resume).await.unwrap_or(Err(ProposeError::TimedOut))?;
         }
         let Reply::Table(changed) = self.execute_admin(context, Command::ResumeCluster).await?
         else {

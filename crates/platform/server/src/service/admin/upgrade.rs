@@ -5,6 +5,7 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use quorate::internal::Wait;
 use quorate::{Index, ProposeError};
 use quorate_api::access::Role;
 use quorate_api::cluster::{BeginUpgrade, ClusterQuiesced, OutdatedVersion, UpgradeBegun};
@@ -60,17 +61,16 @@ impl Service {
         }
     }
 
-    /// Refuses a request while this node waits for an upgrade, and a write while it is quiesced. Clients
-    /// retry, also on their other endpoints.
-    pub(crate) fn check_upgrade(&self, is_write: bool) -> Result<()> {
-        let (detail, hint) = if let Some(wait) = self.node.upgrade_wait() {
-            ("this node waits for an upgrade", Some(wait.to_string()))
-        } else if is_write {
-            ("writes wait for an upgrade", self.node.inspect(|status| status.upgrade.clone()))
-        } else {
-            return Ok(());
-        };
-        hint.map_or(Ok(()), |hint| Err(ApiError::new(ProblemCode::NotReady, detail, hint)))
+    /// Refuses a request while this node waits for an upgrade. Clients try their other endpoints.
+    pub(crate) fn check_upgraded(&self) -> Result<()> {
+        let refusal = |wait: Wait| not_ready("this node waits for an upgrade", wait.to_string());
+        self.node.upgrade_wait().map(refusal).map_or(Ok(()), Err)
+    }
+
+    /// Refuses a write that the leader would only hold back. Clients retry it.
+    pub(crate) fn check_not_quiesced(&self) -> Result<()> {
+        let reason = self.node.inspect(|status| status.upgrade.clone());
+        reason.map_or(Ok(()), |reason| Err(not_ready("writes wait for an upgrade", reason)))
     }
 
     /// Lets the nodes that wait for an upgrade begin it, although it is not exact.
@@ -124,4 +124,8 @@ impl Service {
 fn first_error(definition: &Definition) -> Option<String> {
     let checked = quorate_machine::parse(definition.canonical_json(), Format::Json);
     checked.errors.first().map(|error| format!("{}: {}", error.path, error.message))
+}
+
+fn not_ready(detail: &str, hint: String) -> ApiError {
+    ApiError::new(ProblemCode::NotReady, detail, hint)
 }

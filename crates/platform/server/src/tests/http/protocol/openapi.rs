@@ -253,6 +253,7 @@ async fn each_response_matches_the_schema_of_its_status() {
         (409, get("/v1/test-clock")),
         (409, post("/v1/test-clock/advance", r#"{"to_ms":4102444800000}"#)),
         (200, get("/v1/cluster/pause")),
+        (200, post("/v1/cluster/quiesce", "")),
         (200, post("/v1/cluster/resume", "")),
         (200, post("/v1/cluster/confirm-time", &json!({"time_ms": now_ms}).to_string())),
         (409, post("/v1/cluster/confirm-time", r#"{"time_ms":18446744073709551615}"#)),

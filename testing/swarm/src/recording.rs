@@ -7,7 +7,7 @@ use std::cell::RefCell;
 use std::fs;
 use std::path::Path;
 
-use quorate_machine::{Command, Limits, MAX_FEATURE_LEVEL, Registry};
+use quorate_machine::{Command, Definition, Limits, MAX_FEATURE_LEVEL, Registry};
 use quorate_raft::types::EntryId;
 use quorate_replica::state_machine::{Context, StateMachine};
 use quorate_sim::rng::{HASH_START, hash_bytes};
@@ -52,6 +52,16 @@ fn draw_logs() -> Vec<Vec<Entry>> {
     setups.filter(|(_, setup)| setup.scope != Scope::Large).take(RUNS).map(run).collect()
 }
 
+/// No level excuses a definition that no longer loads.
+fn assert_loads(command: &Command) {
+    if let Command::Define(define) = command {
+        for stored in &define.definitions {
+            let loaded = Definition::from_canonical_json(&stored.canonical_json);
+            loaded.expect("a new refusal belongs in `check/lint`, which spares stored definitions");
+        }
+    }
+}
+
 fn results(logs: &[Vec<Entry>]) -> String {
     let mut text = format!("level {MAX_FEATURE_LEVEL}\n");
     for (run, log) in logs.iter().enumerate() {
@@ -63,7 +73,9 @@ fn results(logs: &[Vec<Entry>]) -> String {
                 let context = context.with_actor(actor).with_level(MAX_FEATURE_LEVEL);
                 match command {
                     Some(command) => {
-                        let reply = apply(&mut registry, &context, decode(&command.into()));
+                        let command = decode(&command.into());
+                        assert_loads(&command);
+                        let reply = apply(&mut registry, &context, command);
                         replies = hash_bytes(replies, &encode(&reply));
                     }
                     None => registry.wake(&context),

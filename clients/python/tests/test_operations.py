@@ -258,6 +258,9 @@ def use_cluster(client: Client) -> None:
     assert "paths" in client.get_openapi()
     client.set_storage(feed_max_age_ms=86_400_000)
     client.verify_storage()
+    assert not client.begin_upgrade(replay=True)["was_waiting"]
+    assert client.quiesce_cluster()["missing"] == []
+    assert client.resume_cluster()["was_paused"]
     assert client.get_storage()["settings"]["feed_max_age_ms"] == 86_400_000
     assert client.get_cluster()["leader"] == 1
     assert client.list_elections()["elections"][0]["leader"] == 1

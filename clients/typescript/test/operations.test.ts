@@ -172,6 +172,9 @@ test("the cluster and the node", async () => {
   await assert.rejects(cluster.promoteMember(id), { code: "refused" });
   await cluster.setStorage({ feed_max_age_ms: 86_400_000 });
   await cluster.verifyStorage();
+  assert.equal((await cluster.beginUpgrade({ replay: true })).was_waiting, false);
+  assert.deepEqual((await cluster.quiesce()).missing, []);
+  assert.equal((await cluster.resume()).was_paused, true);
   assert.equal((await cluster.storage()).settings.feed_max_age_ms, 86_400_000);
   await writeFile(scratch("backup"), await cluster.backup());
   quorate("backup", "verify", scratch("backup"));

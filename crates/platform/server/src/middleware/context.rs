@@ -33,7 +33,7 @@ pub(super) async fn build(
     check_cluster(service, &head.headers)?;
     check_cluster_name(service, &head.headers)?;
     if !route.needs_no_state {
-        service.check_upgraded()?;
+        service.check_upgraded().await?;
     }
     let caller =
         if route.is_public { None } else { authenticate(service, &connection, head).await? };

@@ -33,7 +33,11 @@ impl Operation {
         authorization: Option<&str>,
         machine: Option<&str>,
     ) -> Option<&'static str> {
-        let path = self.path_for(machine.unwrap_or_default());
+        let mut path = self.path_for(machine.unwrap_or_default());
+        if self.id == "quiesce_cluster" {
+            // A registry in memory takes no checkpoint to wait for.
+            path.push_str("?timeout=100ms");
+        }
         let mut request = Request::builder()
             .method(self.method)
             .uri(path)

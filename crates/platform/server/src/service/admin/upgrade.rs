@@ -62,7 +62,11 @@ impl Service {
     }
 
     /// Refuses a request while this node waits for an upgrade. Clients try their other endpoints.
-    pub(crate) fn check_upgraded(&self) -> Result<()> {
+    pub(crate) async fn check_upgraded(&self) -> Result<()> {
+        // Nothing but time is missing then, as at the first start of a restored node.
+        if self.node.upgrade_wait() == Some(Wait::Proposer) {
+            Box::pin(with_timeout(Some(self.timeouts.read), self.node.upgrade_begun())).await;
+        }
         let refusal = |wait: Wait| not_ready("this node waits for an upgrade", wait.to_string());
         self.node.upgrade_wait().map(refusal).map_or(Ok(()), Err)
     }

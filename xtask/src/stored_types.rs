@@ -56,7 +56,8 @@ fn describe(root: &Path) -> Result<BTreeSet<String>> {
     loop {
         let is_separator = |c: char| !c.is_alphanumeric();
         let named: BTreeSet<_> = stored.iter().flat_map(|it| it.split(is_separator)).collect();
-        let reached: Vec<_> = others.extract_if(.., |it| named.contains(name_of(it))).collect();
+        let reached: BTreeSet<_>;
+        (reached, others) = others.into_iter().partition(|it| named.contains(name_of(it)));
         if reached.is_empty() {
             return Ok(stored);
         }

@@ -9,26 +9,37 @@ use crate::{CURRENT, Process, call, send, wait_until};
 
 /// Starts a cluster of one node in `dir`, and returns it with its HTTP address.
 fn serve(dir: &Path, flags: &[&str]) -> (Process, String) {
-    let listeners = [(); 2].map(|()| TcpListener::bind((crate::host(), 0)).unwrap());
-    let [peer, http] = listeners.map(|listener| listener.local_addr().unwrap().to_string());
+    let listeners =
+        [(); 2].map(|()| TcpListener::bind((crate::host(), 0)).expect("a port is free"));
+    let [peer, http] =
+        listeners.map(|listener| listener.local_addr().expect("it is bound").to_string());
     let mut command = Command::new(CURRENT);
     command.args(["serve", "--address", &peer, "--peers", &peer, "--http", &http]).args(flags);
     command.args(["--data", "data", "--certificates", "tls/1"]).current_dir(dir);
-    let node = Process(command.spawn().unwrap());
+    let node = Process(command.spawn().expect("it is built"));
     wait_until(|| matches!(send(&http, "GET /readyz", None, ""), Some((200, _))));
     (node, http)
 }
 
 fn put(http: &str, key: &str, value: &str) -> String {
-    send(http, &format!("PUT /keys/{key}"), Some(&format!("{key}={value}")), value).unwrap().1
+    send(http, &format!("PUT /keys/{key}"), Some(&format!("{key}={value}")), value)
+        .expect("the node responds")
+        .1
 }
 
 fn run(dir: &Path, program: &str, arguments: &[&str]) {
-    assert!(Command::new(program).args(arguments).current_dir(dir).status().unwrap().success());
+    assert!(
+        Command::new(program)
+            .args(arguments)
+            .current_dir(dir)
+            .status()
+            .expect("it is installed")
+            .success()
+    );
 }
 
 fn certified_directory() -> tempfile::TempDir {
-    let dir = tempfile::tempdir().unwrap();
+    let dir = tempfile::tempdir().expect("a directory");
     run(dir.path(), CURRENT, &["certificates", "tls", "1"]);
     dir
 }

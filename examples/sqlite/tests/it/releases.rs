@@ -20,7 +20,7 @@ async fn start(builder: NodeBuilder<Bank>) -> Result<Node<Bank>, BoxError> {
 
 fn tar(dir: &Path, flags: &str, archive: &Path, files: &[&str]) {
     let status = Command::new("tar").arg(flags).arg(archive).args(files).current_dir(dir).status();
-    assert!(status.unwrap().success());
+    assert!(status.expect("tar is installed").success());
 }
 
 async fn record(archive: &Path) -> Result<(), BoxError> {

@@ -109,7 +109,9 @@ fn a_recorded_log_gives_the_same_results() {
     } else {
         "if that is intended, list it in the changelog, and run this test with SWARM_RECORD=1"
     };
-    for (found, recorded) in found.lines().zip(fs::read_to_string(hashes).unwrap().lines()) {
+    let recorded = fs::read_to_string(hashes).unwrap();
+    for (found, recorded) in found.lines().zip(recorded.lines()) {
         assert_eq!(found, recorded, "`apply` has changed; {advice}");
     }
+    assert_eq!(found.lines().count(), recorded.lines().count(), "results.txt does not fit the log");
 }
